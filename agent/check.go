@@ -209,5 +209,5 @@ func (noAppender) Append(context.Context, metadata.PartitionID, *batch.Record, i
 // CheckSettings checks a configuration with settings of the site.
 func CheckSettings(c config.Config) error {
 	_, err := Check(c)
-	return err
+	return errors.Join(err, c.DownlinkError())
 }

@@ -10,37 +10,85 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
 	"cistern/segstore/table"
 )
 
-// openDownlink makes the way down from the centre. Without [downlink] it reads nothing, but still writes receipts
-// for the orders that other gateways have read.
+// openDownlink opens the way for commands from upstream. Without [downlink] it reads none, but still delivers those that other
+// gateways have read.
 func (a *Agent) openDownlink() (err error) {
 	c := downlink.Config{
-		Site: a.config.Gateway.Site, Allows: a.config.Downlink.Allows, MayRead: a.outbox.MayReadOrders,
-		Logs: a.findLog, Leader: a.site.Replicas, Records: a.ingest, Table: a.openTable(table.Config{Name: downlink.TableName}),
-		Now: a.reliableTime, ClockMark: a.clock.Mark, Answer: a.answer, Logger: a.log,
+		Site: a.config.Gateway.Site, Allows: a.config.Downlink.Allows, IsShared: a.config.Downlink.IsShared(), MayRead: a.outbox.MayReadCommands,
+		Store: a.store, Logs: a.findLog, Partitions: a.partitionsOfTopic, Leader: a.site.Replicas, Records: a.ingest,
+		Table:    a.openTable(table.Config{Name: downlink.TableName, BytesMax: downlink.TableBytes}),
+		PinBytes: min(a.store.Stats().MaxBytes/pinShare, maxPinBytes),
+		Now:      a.timeAndSource, ClockMark: a.clock.Mark, Answer: a.answer, Logger: a.log,
 	}
-	if c.Source, err = a.outbox.OrderSource(); err != nil {
+	c.AskTime = func() { a.reporter.Reports.SendSoon() } // the response to a report has the time
+	if a.hasPeers() {
+		c.Gateway = a.config.Gateway.Name
+	}
+	if c.Source, err = a.outbox.CommandSource(); err != nil {
 		return err
 	}
 	a.downlink = downlink.New(c)
 	return nil
 }
 
-// reliableTime implements downlink.Config.Now. The centre's time counts if the wall clock is not trusted, or far from it.
-func (a *Agent) reliableTime() (now time.Time, isKnown bool) {
-	now, isKnown = time.Now(), a.clock.IsTrusted()
-	if centre, ok := a.outbox.CentreTime(); ok && (!isKnown || now.Sub(centre).Abs() >= time.Minute) {
-		return centre, true
+// Pending commands may keep 1/pinShare of the store from other uses, and at most maxPinBytes.
+const (
+	pinShare    = 16
+	maxPinBytes = 64 << 20
+)
+
+// downlinkStatus returns the state of the downlink, or nil if none is configured.
+func (a *Agent) downlinkStatus() *downlink.Status {
+	if err := a.config.DownlinkError(); err != nil {
+		return &downlink.Status{Error: err.Error(), FailingSeconds: time.Since(a.started).Seconds()}
 	}
-	return now, isKnown
+	return a.downlink.Status()
+}
+
+// partitionsOfTopic implements downlink.Config.Partitions.
+func (a *Agent) partitionsOfTopic(topic string) []metadata.PartitionID {
+	router := a.router()
+	if router == nil || topic[0] == '$' {
+		return nil
+	}
+	routed := router.PartitionOf(topic)
+	others := slices.DeleteFunc(router.Partitions(topic), func(p metadata.PartitionID) bool { return p == routed })
+	return slices.Insert(others, 0, routed)
+}
+
+// timeAndSource implements downlink.Config.Now. The upstream's time is behind by the delay of its last response, so a trusted wall
+// clock that is a little ahead of it is the better estimate.
+func (a *Agent) timeAndSource() (time.Time, downlink.TimeSource) {
+	now := time.Now()
+	upstream, ok := a.outbox.CentreTime()
+	ahead := now.Round(0).Sub(upstream)
+	switch isPlausible := a.clock.IsTrusted() && ahead >= 0 && ahead < time.Minute; {
+	case ok && isPlausible:
+		return now, downlink.UpstreamTime
+	case ok:
+		return upstream, downlink.UpstreamTime
+	case a.clock.IsSynced():
+		return now, downlink.SyncedClock
+	case a.clock.IsTrusted():
+		return now, downlink.BatteryClock
+	}
+	return now, downlink.NoTime
+}
+
+// reliableTime returns the time, and whether this gateway knows it.
+func (a *Agent) reliableTime() (now time.Time, isKnown bool) {
+	now, source := a.timeAndSource()
+	return now, source != downlink.NoTime
 }
 
 // answer implements downlink.Config.Answer.
 func (a *Agent) answer(ctx context.Context, topic string, payload []byte) ([]byte, error) {
 	if topic != downlink.RequestPrefix+settings.OrderTopic || a.settings == nil {
-		return nil, errors.New("the gateway knows no such order")
+		return nil, errors.New("the gateway knows no such request")
 	}
 	return a.settings.TakeOrder(ctx, payload)
 }

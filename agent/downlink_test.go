@@ -5,14 +5,16 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/crc32"
+	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	paho "github.com/eclipse/paho.mqtt.golang"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -22,36 +24,71 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/bridge/downlink"
+	"cistern/bridge/mqtt/message"
+	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
+	"cistern/gossip/porttest"
 	"cistern/segstore/batch"
 )
 
-const ordersTopic = "cistern.orders.default"
+const (
+	commandsTopic = "cistern.orders.plant"
+	receiptsTopic = "cistern-receipts.plant"
+)
 
-// desk is a centre, with a sender of orders who reads the receipts.
-type desk struct {
+// sender is an upstream, with a sender of commands who reads the receipts.
+type sender struct {
 	t        *testing.T
-	centre   *kfake.Cluster
+	upstream *kfake.Cluster
 	address  string
 	client   *kgo.Client
-	receipts map[string][]string // by id: the states, each with its client or reason
+	receipts map[string][]string // by id: the states, each with its client, user and reason
 }
 
-func newDesk(t *testing.T, partitions int32, opts ...kfake.Opt) *desk {
-	centre := newCentre(t, 1, append(opts, kfake.SeedTopics(partitions, ordersTopic), kfake.SeedTopics(1, metadata.ReceiptsStream))...)
-	d := &desk{t: t, centre: centre, address: centre.ListenAddrs()[0], receipts: map[string][]string{}}
-	d.client = newClient(t, d.address, kgo.ConsumeTopics(metadata.ReceiptsStream), kgo.FetchMaxWait(100*time.Millisecond))
-	return d
+func newSender(t *testing.T, partitions int32, opts ...kfake.Opt) *sender {
+	upstream := newCentre(t, 1, append(opts, kfake.SeedTopics(partitions, commandsTopic), kfake.SeedTopics(1, receiptsTopic))...)
+	s := &sender{t: t, upstream: upstream, address: upstream.ListenAddrs()[0], receipts: map[string][]string{}}
+	s.client = newClient(t, s.address, kgo.ConsumeTopics(receiptsTopic), kgo.FetchMaxWait(100*time.Millisecond))
+	return s
 }
 
-func (d *desk) toml() string {
-	return fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['+/set']\n", d.address)
+func (s *sender) toml() string {
+	return fmt.Sprintf("[gateway]\nsite = 'plant'\n[uplink.kafka]\nbrokers = [%q]\n[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['+/set']\n", s.address)
 }
 
-// newOrder returns an order whose payload is also its id. Each header is name=value.
-func newOrder(topic, id string, headers ...string) *kgo.Record {
-	r := &kgo.Record{Topic: ordersTopic, Key: []byte(topic), Value: []byte(id)}
+// start runs a gateway with the right time and more sections, until it reads commands.
+func (s *sender) start(more string) (a *Agent, stop func()) {
+	a, stop = runWithClock(s.t, newAgent(s.t, s.toml()+more).config, synced())
+	a.awaitReading(s.t)
+	return a, stop
+}
+
+func (a *Agent) awaitReading(t *testing.T) {
+	t.Helper()
+	a.awaitMQTT(t)
+	await.True(t, func() bool { return a.downlink.Status().IsReading }, "the gateway to read commands")
+}
+
+func (a *Agent) awaitCounts(t *testing.T, want downlink.Counts) {
+	t.Helper()
+	ctx := await.Context(t)
+	for got := a.downlink.Status().Counts; got != want; got = a.downlink.Status().Counts {
+		if ctx.Err() != nil {
+			t.Fatalf("got the counts %+v, want %+v", got, want)
+		}
+		time.Sleep(time.Millisecond)
+	}
+}
+
+func (a *Agent) awaitWarning(t *testing.T, code status.Code) {
+	t.Helper()
+	await.True(t, func() bool { return a.hasWarning(code) }, "the warning %s", code)
+}
+
+// newCommand returns a command whose payload is also its id. Each header is name=value.
+func newCommand(topic, id string, headers ...string) *kgo.Record {
+	r := &kgo.Record{Topic: commandsTopic, Key: []byte(topic), Value: []byte(id)}
 	for _, h := range append(headers, "cistern.receipt="+id) {
 		name, value, _ := strings.Cut(h, "=")
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: name, Value: []byte(value)})
@@ -59,67 +96,175 @@ func newOrder(topic, id string, headers ...string) *kgo.Record {
 	return r
 }
 
-func (d *desk) send(orders ...*kgo.Record) {
-	d.t.Helper()
-	await.NoError(d.t, d.client.ProduceSync(await.Context(d.t), orders...).FirstErr())
+func (s *sender) send(commands ...*kgo.Record) {
+	s.t.Helper()
+	await.NoError(s.t, s.client.ProduceSync(await.Context(s.t), commands...).FirstErr())
 }
 
-// expect waits for a receipt of an order that begins with want.
-func (d *desk) expect(id, want string) {
-	d.t.Helper()
-	ctx := await.Context(d.t)
-	for !slices.ContainsFunc(d.receipts[id], func(got string) bool { return strings.HasPrefix(got, want) }) {
-		fetches := d.client.PollFetches(ctx)
+// store sends a command, and waits until the site has accepted it.
+func (s *sender) store(topic, id string, headers ...string) {
+	s.t.Helper()
+	s.send(newCommand(topic, id, headers...))
+	s.expect(id, "pending")
+}
+
+// expect waits for a receipt of a command: "pending", or the beginning of its final one.
+func (s *sender) expect(id, want string) {
+	s.t.Helper()
+	if want == "pending" {
+		s.readUntil(id, func() bool { return len(s.receipts[id]) > 0 })
+	} else {
+		s.final(id)
+	}
+	if !slices.ContainsFunc(s.receipts[id], func(got string) bool { return strings.HasPrefix(got, want) }) {
+		s.t.Fatalf("command %s has the receipts %q, want %q", id, s.receipts[id], want)
+	}
+}
+
+// final waits for the final receipt of a command.
+func (s *sender) final(id string) string {
+	s.t.Helper()
+	isFinal := func(receipt string) bool { return receipt != "pending" }
+	s.readUntil(id, func() bool { return slices.ContainsFunc(s.receipts[id], isFinal) })
+	return s.receipts[id][slices.IndexFunc(s.receipts[id], isFinal)]
+}
+
+func (s *sender) readUntil(id string, done func() bool) {
+	s.t.Helper()
+	for ctx := await.Context(s.t); !done(); {
 		if ctx.Err() != nil {
-			d.t.Fatalf("order %s has the receipts %q, want %q", id, d.receipts[id], want)
+			s.t.Fatalf("command %s has only the receipts %q", id, s.receipts[id])
 		}
-		fetches.EachRecord(func(record *kgo.Record) {
+		s.client.PollFetches(ctx).EachRecord(func(record *kgo.Record) {
 			var r downlink.Receipt
-			await.NoError(d.t, json.Unmarshal(record.Value, &r))
-			d.receipts[r.ID] = append(d.receipts[r.ID], fmt.Sprintf("%s %s%s", r.State, r.Client, r.Reason))
+			await.NoError(s.t, json.Unmarshal(record.Value, &r))
+			fields := strings.Fields(fmt.Sprint(r.State, " ", r.Client, " ", r.User, " ", r.Reason))
+			s.receipts[r.ID] = append(s.receipts[r.ID], strings.Join(fields, " "))
 		})
 	}
 }
 
-// press is a device with a session. It confirms the orders that expect reads.
+// press is an MQTT 5 device. It acknowledges only what a test tells it to.
 type press struct {
 	t *testing.T
-	paho.Client
-	got chan paho.Message
+	*rawClient
+	early []packet.Publish // have arrived while it waited for something else
 }
 
-// newPress connects a device. It subscribes unless filter is "".
-func newPress(t *testing.T, a *Agent, id, filter string, qos byte) *press {
+// pressOptions are the parts of a CONNECT, and the subscription. The password is the user's name.
+type pressOptions struct {
+	id, user, filter string // no SUBSCRIBE without a filter
+	qos0, isClean    bool
+	qos2             bool
+	receiveMaximum   uint32
+}
+
+// newPress connects a device with a session, and subscribes with QoS 1 unless filter is "".
+func newPress(t *testing.T, a *Agent, id, filter string) *press {
 	t.Helper()
-	p := &press{t: t, got: make(chan paho.Message, 1000)}
-	p.Client = paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + a.awaitMQTT(t)).SetClientID(id).SetCleanSession(false).
-		SetAutoReconnect(false).SetAutoAckDisabled(true).SetDefaultPublishHandler(func(_ paho.Client, m paho.Message) { p.got <- m }))
-	p.wait(p.Connect())
-	t.Cleanup(p.off)
-	if filter != "" {
-		p.wait(p.Subscribe(filter, qos, nil))
+	return connectPress(t, a, pressOptions{id: id, filter: filter})
+}
+
+func connectPress(t *testing.T, a *Agent, o pressOptions) *press {
+	t.Helper()
+	conn, err := net.Dial("tcp", a.awaitMQTT(t))
+	await.NoError(t, err)
+	await.NoError(t, conn.SetDeadline(time.Now().Add(await.Limit)))
+	p := &press{t: t, rawClient: &rawClient{id: o.id, conn: conn, in: packet.NewReader(conn, packet.RemainingLengthMax, nil)}}
+	t.Cleanup(p.close)
+	connect := packet.Connect{Version: packet.V5, CleanStart: o.isClean, ClientID: []byte(o.id),
+		HasUserName: o.user != "", UserName: []byte(o.user), HasPassword: o.user != "", Password: []byte(o.user)}
+	if !o.isClean {
+		connect.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
+	}
+	if o.receiveMaximum > 0 {
+		connect.Properties.SetNumber(packet.ReceiveMaximum, o.receiveMaximum)
+	}
+	p.send(connect.AppendTo(nil))
+	p.await(packet.TypeConnack)
+	switch {
+	case o.filter == "":
+	case o.qos0:
+		p.subscribeTo(o.filter, 0)
+	case o.qos2:
+		p.subscribeTo(o.filter, 2)
+	default:
+		p.subscribeTo(o.filter, 1)
 	}
 	return p
 }
 
-func (p *press) wait(token paho.Token) {
+func (p *press) subscribeTo(filter string, qos packet.Options) {
 	p.t.Helper()
-	await.Value(p.t, token.Done(), "the gateway's answer")
-	await.NoError(p.t, token.Error())
+	subscribe := packet.Subscribe{PacketID: 1}
+	subscribe.Add(filter, qos)
+	p.send(subscribe.AppendTo(nil, packet.V5))
+	p.await(packet.TypeSuback)
 }
 
-func (p *press) off() { p.Disconnect(1000) }
+// await reads up to a packet of a type. It keeps the messages, and completes QoS 2 deliveries.
+func (p *press) await(want packet.Type) {
+	p.t.Helper()
+	for {
+		h, body, err := p.in.Next()
+		if err != nil {
+			p.t.Fatalf("%s got no %s: %v", p.id, want, err)
+		}
+		switch h.Type {
+		case packet.TypePublish:
+			var m packet.Publish
+			await.NoError(p.t, m.Decode(packet.V5, h.Flags, slices.Clone(body)))
+			p.early = append(p.early, m)
+		case packet.TypePubrel:
+			p.send(packet.AppendAck(nil, packet.V5, packet.TypePubcomp, binary.BigEndian.Uint16(body), packet.Success))
+		}
+		if h.Type == want {
+			return
+		}
+	}
+}
 
-// expect reads and confirms the next messages.
+// receive reads the next message, which must have a payload. It does not acknowledge it.
+func (p *press) receive(want string) (m packet.Publish) {
+	p.t.Helper()
+	if len(p.early) == 0 {
+		p.await(packet.TypePublish)
+	}
+	m, p.early = p.early[0], p.early[1:]
+	if string(m.Payload) != want {
+		p.t.Fatalf("%s got %.50q, want %.50q", p.id, m.Payload, want)
+	}
+	return m
+}
+
+func (p *press) ack(m packet.Publish, reason packet.Reason) {
+	if t, ok := map[byte]packet.Type{1: packet.TypePuback, 2: packet.TypePubrec}[m.QoS]; ok {
+		p.send(packet.AppendAck(nil, packet.V5, t, m.PacketID, reason))
+	}
+}
+
+// expect reads and acknowledges the next messages.
 func (p *press) expect(payloads ...string) {
 	p.t.Helper()
 	for _, want := range payloads {
-		m := await.Value(p.t, p.got, "the order %s", want)
-		if string(m.Payload()) != want {
-			p.t.Fatalf("the device got %q, want %q", m.Payload(), want)
-		}
-		m.Ack()
+		p.ack(p.receive(want), packet.Success)
 	}
+}
+
+// say publishes a local message, and waits for its PUBACK.
+func (p *press) say(topic, payload string, retain bool) {
+	p.t.Helper()
+	p.send((&packet.Publish{Topic: []byte(topic), Payload: []byte(payload), QoS: 1, PacketID: 1, Retain: retain}).AppendTo(nil, packet.V5))
+	p.await(packet.TypePuback)
+}
+
+// off disconnects, and waits until the gateway has closed the connection.
+func (p *press) off() {
+	p.send((&packet.Disconnect{}).AppendTo(nil, packet.V5))
+	for err := error(nil); err == nil; {
+		_, _, err = p.in.Next()
+	}
+	p.close()
 }
 
 // runWithClock runs a gateway whose clock is trusted if isSynced is true.
@@ -135,235 +280,629 @@ func synced() *atomic.Bool {
 	return b
 }
 
-// TestOrdersWaitForSiteAndDevice: the gateway is off, then the device. Each order arrives once, and its sender learns that.
-func TestOrdersWaitForSiteAndDevice(t *testing.T) {
+// The gateway is off, then the device. Each command arrives once, with its id and the default expiry.
+func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 	t.Parallel()
-	d := newDesk(t, 3)
-	c := newAgent(t, d.toml()).config
-	a, stop := runWithClock(t, c, synced())
-	p := newPress(t, a, "press-7", "press-7/set", 1)
-	d.send(newOrder("press-7/set", "1"))
-	p.expect("1")
-	d.expect("1", "stored")
-	d.expect("1", "taken press-7")
+	s := newSender(t, 3)
+	a, stop := s.start("")
+	p := newPress(t, a, "press-7", "press-7/set")
+	newPress(t, a, "press-8", "press-8/set").off()
+	s.send(newCommand("press-7/set", "1"))
+	m := p.receive("1")
+	p.ack(m, packet.Success)
+	var properties []string
+	for name, value := range m.Properties.Users() {
+		properties = append(properties, fmt.Sprintf("%s=%s", name, value))
+	}
+	if want := []string{message.HeaderCommand + "=1"}; !slices.Equal(properties, want) {
+		t.Errorf("got the user properties %q, want %q", properties, want)
+	}
+	if expiry := time.Duration(m.Properties.Number(packet.MessageExpiryInterval, 0)) * time.Second; expiry < 23*time.Hour || expiry > 24*time.Hour {
+		t.Errorf("got the expiry %s, want the rest of a day", expiry)
+	}
+	s.expect("1", "delivered press-7")
 	p.off()
 	stop()
 
-	d.send(newOrder("press-7/set", "2"), newOrder("press-8/set", "other"), newOrder("press-7/set", "3", "mqtt.expiry=3600"))
-	a, stop = runWithClock(t, c, synced())
-	d.expect("3", "stored")
-	d.expect("other", "stored")
-	await.True(t, func() bool { return a.downlink.Status().Counts == downlink.Counts{Stored: 4, Waiting: 3} }, "three orders to wait")
+	s.send(newCommand("press-7/set", "2"), newCommand("press-8/set", "other"), newCommand("press-7/set", "3", "mqtt.expiry=3600"))
+	a, stop = runWithClock(t, a.config, synced())
+	s.expect("3", "pending")
+	a.awaitCounts(t, downlink.Counts{Stored: 4, Pending: 3, Delivered: 1})
 	stop()
 
-	a, _ = runWithClock(t, c, synced())
-	p = newPress(t, a, "press-7", "", 1)
-	d.send(newOrder("press-7/set", "4"))
+	a, _ = runWithClock(t, a.config, synced())
+	p = newPress(t, a, "press-7", "")
+	s.send(newCommand("press-7/set", "4"))
 	p.expect("2", "3", "4")
-	d.expect("4", "taken press-7")
-	await.True(t, func() bool { return a.downlink.Status().Counts == downlink.Counts{Stored: 5, Waiting: 1} }, "one order to wait")
+	s.expect("4", "delivered press-7")
+	a.awaitCounts(t, downlink.Counts{Stored: 5, Pending: 1, Delivered: 4})
 }
 
-// TestOrdersThatAreRefused: each gets its reason, and the order behind them arrives.
-func TestOrdersThatAreRefused(t *testing.T) {
+// Each invalid command gets its reason and reaches nobody, and the command behind them arrives.
+func TestCommandsThatAreRejected(t *testing.T) {
 	t.Parallel()
-	d := newDesk(t, 1)
-	a, _ := runWithClock(t, newAgent(t, d.toml()).config, synced())
-	p := newPress(t, a, "watcher", "#", 1)
-	old, large := newOrder("a/set", "old", "mqtt.expiry=60"), newOrder("a/set", "large")
-	old.Timestamp, large.Value = time.Now().Add(-time.Hour), make([]byte, 990_000)
-	refusals := map[*kgo.Record]string{
-		newOrder("door/open", "topic"):                        "refused its topic matches no filter",
-		newOrder("", "no topic"):                              "refused it has no topic",
-		newOrder("\xff/set", "bytes"):                         "refused its topic is not valid",
-		newOrder("#/set", "wildcard"):                         "refused its topic is not valid",
-		newOrder("$SYS/set", "dollar"):                        "refused topics that begin with $",
-		newOrder("a/set", "header", "mqtt.topic=door/open"):   "refused its topic matches no filter",
-		newOrder("a/set", "qos", "mqtt.qos=3"):                `refused its header "mqtt.qos" is "3"`,
-		newOrder("a/set", "expiry", "mqtt.expiry=1m"):         `refused its header "mqtt.expiry" is "1m"`,
-		newOrder("a/set", "misspelt", "mqtt.expire=60"):       `refused its header "mqtt.expire"`,
-		newOrder("a/set", "forged", "cistern.order=0/99/0/1"): `refused its header "cistern.order"`,
-		large: "refused it has 990,",
+	s := newSender(t, 1)
+	a, _ := s.start("")
+	p := newPress(t, a, "watcher", "#")
+	old, stale, large := newCommand("a/set", "old", "mqtt.expiry=60"), newCommand("a/set", "stale"), newCommand("a/set", "large")
+	old.Timestamp, stale.Timestamp, large.Value = time.Now().Add(-time.Hour), time.Now().Add(-25*time.Hour), make([]byte, 990_000)
+	reasons := map[*kgo.Record]string{
+		newCommand("door/open", "topic"):                                   "rejected its topic matches no filter",
+		newCommand("", "no topic"):                                         "rejected it has no topic",
+		newCommand("\xff/set", "bytes"):                                    "rejected its topic is not valid",
+		newCommand("#/set", "wildcard"):                                    "rejected its topic is not valid",
+		newCommand(strings.Repeat("x", 70_000)+"/set", "long"):             "rejected its topic is not valid",
+		newCommand("$SYS/set", "dollar"):                                   "rejected topics that begin with $",
+		newCommand("a/set", "header", "mqtt.topic=door/open"):              "rejected its topic matches no filter",
+		newCommand("a/set", "qos", "mqtt.qos=3"):                           `rejected its header "mqtt.qos" is "3"`,
+		newCommand("a/set", "expiry", "mqtt.expiry=1m"):                    `rejected its header "mqtt.expiry" is "1m"`,
+		newCommand("a/set", "never", "mqtt.expiry=0"):                      `rejected its header "mqtt.expiry" is "0"`,
+		newCommand("a/set", "misspelled", "mqtt.expire=60"):                `rejected its header "mqtt.expire"`,
+		newCommand("a/set", "forged", "cistern.order=0/99/0/1"):            `rejected its header "cistern.order"`,
+		newCommand("a/set", "barrier", "cistern.after=mqtt/0:99"):          `rejected its header "cistern.after"`,
+		newCommand("a/set", "two", "cistern.device=a", "cistern.device=b"): `rejected its header "cistern.device" is "b"`,
+		newCommand("a/set", "elsewhere", "cistern.site=plant-9"):           `rejected it is for the site "plant-9"`,
+		large: "rejected it has 990,",
 		old:   "expired it reached the site 59m",
+		stale: "expired it reached the site 1h",
 	}
-	for r := range refusals {
-		d.send(r)
+	for r := range reasons {
+		s.send(r)
 	}
-	d.send(newOrder("a/set", "elsewhere", "cistern.site=plant-9"), newOrder("", "good", "mqtt.topic=a/set", "cistern.site=default"))
+	s.send(newCommand("", "good", "mqtt.topic=a/set", "cistern.site=plant", "cistern.device=watcher"))
 	p.expect("good")
-	d.expect("good", "taken watcher")
-	for r, want := range refusals {
-		d.expect(string(r.Headers[len(r.Headers)-1].Value), want)
+	s.expect("good", "delivered watcher")
+	for r, want := range reasons {
+		s.expect(string(r.Headers[len(r.Headers)-1].Value), want)
 	}
-	if got := d.receipts["elsewhere"]; got != nil {
-		t.Errorf("the order for another site has the receipts %q", got)
-	}
-	await.True(t, func() bool { return a.downlink.Status().Counts == downlink.Counts{Stored: 1, Refused: 11, Expired: 1} }, "the counts")
-	if !a.hasWarning(status.OrdersRefused) {
-		t.Errorf("got the warnings %v, want %s", a.Status().Health, status.OrdersRefused)
+	a.awaitCounts(t, downlink.Counts{Stored: 1, Delivered: 1, Rejected: 16, Expired: 2})
+	a.awaitWarning(t, status.CommandsRejected)
+	a.awaitWarning(t, status.CommandsUndelivered)
+
+	// No one on site can write to the Kafka topics of receipts, of this site or another.
+	for _, stream := range []string{receiptsTopic, receiptsTopic + "-9"} {
+		if err := a.createStream(t.Context(), metadata.DefaultStreamConfig(stream)); !errors.Is(err, metadata.ErrNotAllowed) {
+			t.Errorf("a Kafka client creates the stream %s: got %v, want ErrNotAllowed", stream, err)
+		}
 	}
 }
 
-// TestExpiredOrderIsNeverDelivered: neither one that has waited for the device, nor one that it has not confirmed.
-func TestExpiredOrderIsNeverDelivered(t *testing.T) {
+func TestSharedTopicNeedsTheSite(t *testing.T) {
 	t.Parallel()
-	for qos := byte(1); qos <= 2; qos++ {
-		t.Run(fmt.Sprint("QoS ", qos), func(t *testing.T) {
-			t.Parallel()
-			d := newDesk(t, 1)
-			a, _ := runWithClock(t, newAgent(t, d.toml()).config, synced())
-			p := newPress(t, a, "door", "door/set", qos)
-			await.True(t, func() bool { return a.downlink.Status().IsReading }, "the gateway to read orders")
-			for len(p.got) == 0 { // on a busy machine an order may expire on its way
-				d.receipts["in flight"] = nil
-				d.send(newOrder("door/set", "in flight", "mqtt.expiry=1", "mqtt.qos=2"))
-				d.expect("in flight", "expired")
-			}
+	s := newSender(t, 1)
+	a, _ := runWithClock(t, newAgent(t, strings.Replace(s.toml(), "{site}", "plant", 1)).config, synced())
+	a.awaitReading(t)
+	p := newPress(t, a, "press", "a/set")
+	s.send(newCommand("a/set", "no site"), newCommand("a/set", "elsewhere", "cistern.site=plant-9"), newCommand("a/set", "here", "cistern.site=plant"))
+	p.expect("here")
+	s.expect("here", "delivered")
+	s.expect("no site", "rejected it names no site")
+	if got := s.receipts["elsewhere"]; got != nil {
+		t.Errorf("the command for another site has the receipts %q", got)
+	}
+}
+
+// Only the addressee decides a command's state. The commands without one wait together, since that takes some seconds.
+func TestAddressees(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	acl := filepath.Join(t.TempDir(), "acl")
+	await.NoError(t, os.WriteFile(acl, []byte("user plant\ntopic readwrite #\nuser display\ntopic read #\nuser cam\ntopic readwrite cam/#\n"), 0o600))
+	a, _ := s.start(fmt.Sprintf("[mqtt]\npassword_file = %q\nacl_file = %q\n", passwordsOf(t, "plant", "display", "cam"), acl))
+	device := func(o pressOptions) *press {
+		t.Helper()
+		if o.user == "" {
+			o.user = "plant"
+		}
+		return connectPress(t, a, o)
+	}
+	logger := device(pressOptions{id: "logger", user: "display", filter: "#", isClean: true})
+	device(pressOptions{id: "asleep", filter: "asleep/set"}).off()
+	device(pressOptions{id: "gone", filter: "gone/set", isClean: true}).off()
+	device(pressOptions{id: "lazy", filter: "lazy/set", qos0: true}).off()
+	device(pressOptions{id: "renewed", filter: "renewed/set"}).off()
+	quitter := device(pressOptions{id: "quitter", filter: "quitter/set", isClean: true})
+	slow := device(pressOptions{id: "slow", filter: "slow/set", isClean: true, receiveMaximum: 1})
+
+	s.store("asleep/set", "asleep")
+	s.store("misspelled/set", "misspelled")
+	s.store("asleep/set", "wrong device", "cistern.device=aslepe")
+	s.store("gone/set", "no session", "cistern.device=gone")
+	s.store("lazy/set", "QoS 0 session")
+	s.store("renewed/set", "session was replaced")
+	device(pressOptions{id: "renewed", filter: "renewed/set", isClean: true})
+	s.store("quitter/set", "left")
+	quitter.receive("left")
+	quitter.off()
+	s.store("slow/set", "slow 1")
+	s.store("slow/set", "slow 2")
+	logger.expect("asleep", "misspelled", "wrong device", "no session", "QoS 0 session", "session was replaced", "left", "slow 1", "slow 2")
+
+	s.expect("misspelled", "rejected no client was subscribed to exactly this topic")
+	s.expect("wrong device", `rejected the client "aslepe" was not connected`)
+	s.expect("no session", `rejected the client "gone" was not connected`)
+	s.expect("QoS 0 session", "rejected no client was subscribed")
+	s.expect("session was replaced", "rejected no client was subscribed")
+	s.expect("left", "unknown it was sent to the device, which has not acknowledged it: its connection has ended")
+	slow.expect("slow 1", "slow 2")
+	s.expect("slow 2", "delivered slow plant")
+
+	// A squatter without the permission has no effect, and a QoS 0 subscriber doesn't take the device's receipt.
+	device(pressOptions{id: "robot", user: "cam", filter: "cam/x"})
+	robot, debugger := device(pressOptions{id: "robot", filter: "robot/#"}), device(pressOptions{id: "debugger", filter: "asleep/set", qos0: true, isClean: true})
+	s.store("robot/set", "wildcard, named", "cistern.device=robot")
+	robot.expect("wildcard, named")
+	s.expect("wildcard, named", "delivered robot plant")
+	s.store("asleep/set", "named", "cistern.device=asleep")
+	s.store("asleep/set", "debugged")
+	debugger.expect("debugged")
+	device(pressOptions{id: "asleep"}).expect("asleep", "named", "debugged")
+	for _, id := range []string{"asleep", "named", "debugged"} {
+		s.expect(id, "delivered asleep plant")
+	}
+}
+
+func TestOutcomesOfDeliveries(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	a, _ := s.start("")
+	p := newPress(t, a, "press", "a/set")
+	s.send(newCommand("a/set", "QoS 0", "mqtt.qos=0"), newCommand("a/set", "declined"))
+	p.expect("QoS 0")
+	p.ack(p.receive("declined"), packet.NotAuthorized)
+	s.expect("QoS 0", "unknown press it was sent with QoS 0")
+	s.expect("declined", "rejected press the device has responded")
+
+	// A repeat after a lost PUBACK ends like any other delivery.
+	s.send(newCommand("a/set", "repeated"))
+	p.receive("repeated")
+	p.off()
+	p = newPress(t, a, "press", "")
+	p.expect("repeated")
+	s.expect("repeated", "delivered press")
+
+	// All that are subscribed to exactly the topic get it, also after the first has ended it. A shared subscription gets it once.
+	newPress(t, a, "second", "a/set").off()
+	worker := connectPress(t, a, pressOptions{id: "worker", filter: "$share/g/b/set", qos2: true})
+	s.send(newCommand("a/set", "for both"), newCommand("b/set", "shared", "mqtt.qos=2"))
+	p.expect("for both")
+	s.expect("for both", "delivered press")
+	newPress(t, a, "second", "").expect("for both")
+	worker.expect("shared")
+	s.expect("shared", "delivered worker")
+}
+
+// A command that was never written has expired, and one that was is unknown. Neither arrives later.
+func TestExpiredCommandIsNeverDelivered(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	a, _ := s.start("")
+	newPress(t, a, "off", "off/set").off()
+	silent := connectPress(t, a, pressOptions{id: "silent", filter: "silent/set", receiveMaximum: 1})
+	twice := connectPress(t, a, pressOptions{id: "twice", filter: "twice/set", qos2: true})
+	stuck := newPress(t, a, "stuck", "stuck/set") // it doesn't read, so most of a large command stays in the gateway's buffers
+	await.NoError(t, stuck.conn.(*net.TCPConn).SetReadBuffer(4096))
+	large := newCommand("stuck/set", "in a buffer", "mqtt.expiry=2")
+	large.Value = noise(800_000)
+	s.send(large, newCommand("off/set", "waiting", "mqtt.expiry=2"), newCommand("twice/set", "QoS 2", "mqtt.expiry=2", "mqtt.qos=2"),
+		newCommand("silent/set", "written", "mqtt.expiry=2"), newCommand("silent/set", "queued", "mqtt.expiry=2"))
+	s.expect("waiting", "expired")
+	s.expect("queued", "expired")
+
+	for id, p := range map[string]*press{"written": silent, "QoS 2": twice, "in a buffer": stuck} {
+		s.send(newCommand(p.id+"/set", "after "+id))
+		switch final := s.final(id); {
+		case strings.HasPrefix(final, "expired"): // on a busy machine, before it was written
+			p.expect("after " + id)
+			continue
+		case final != "unknown it was sent to the device, which has not acknowledged it: its expiry has passed":
+			t.Errorf("command %s has ended with %q, want unknown", id, final)
+		case p != stuck:
+			p.receive(id)
 			p.off()
-			d.send(newOrder("door/set", "waiting", "mqtt.expiry=1", "mqtt.qos=2"), newOrder("door/set", "lasting", "mqtt.qos=2"))
-			d.expect("waiting", "expired")
-			newPress(t, a, "door", "", qos).expect("lasting")
-			d.expect("lasting", "taken door")
-			if got := fmt.Sprint(d.receipts["in flight"], d.receipts["waiting"]); strings.Contains(got, "taken") {
-				t.Errorf("the expired orders have the receipts %s", got)
+		default:
+			if _, body, err := p.in.Next(); err == nil {
+				t.Errorf("the expired command has arrived, with %d bytes", len(body))
+			}
+		}
+		newPress(t, a, p.id, "").expect("after " + id)
+	}
+}
+
+// A device that was off gets commands and local messages in the order in which the site accepted them.
+func TestCommandsAndLocalMessagesKeepTheirOrder(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	a, _ := s.start(fmt.Sprintf("[kafka]\nlisten = '127.0.0.1:%d'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n", porttest.Number(t)))
+	newPress(t, a, "press", "a/set").off()
+	newPress(t, a, "logger", "#").off()
+	panel := newPress(t, a, "panel", "")
+	producer := clientOf(t, a, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
+	var want []string
+	// c is a command, m a message from MQTT, and k one from a Kafka producer, which chooses any partition. Only commands order those.
+	for i, kind := range "cmccmmckcmckckcc" {
+		payload := fmt.Sprintf("%c%d", kind, i)
+		want = append(want, payload)
+		switch kind {
+		case 'c':
+			s.store("a/set", payload)
+		case 'm':
+			panel.say("a/set", payload, false)
+		case 'k':
+			record := &kgo.Record{Topic: "mqtt", Partition: int32(i % 3), Key: []byte("a/set"), Value: []byte(payload)}
+			await.NoError(t, producer.ProduceSync(await.Context(t), record).FirstErr())
+		}
+	}
+	newPress(t, a, "press", "").expect(want...)
+	newPress(t, a, "logger", "").expect(want...)
+}
+
+// A user who takes a device's client id keeps no command from it, whoever came first. Only the id's owner makes a command delivered.
+func TestSecondUserOfAClientID(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	acl := filepath.Join(t.TempDir(), "acl")
+	await.NoError(t, os.WriteFile(acl, []byte("user plant\ntopic readwrite #\nuser display\ntopic read #\nuser cam\ntopic readwrite cam/#\n"), 0o600))
+	a, _ := s.start(fmt.Sprintf("[mqtt]\npassword_file = %q\nacl_file = %q\n", passwordsOf(t, "plant", "display", "cam"), acl))
+	connect := func(id, user string, isClean bool) *press {
+		t.Helper()
+		return connectPress(t, a, pressOptions{id: id, user: user, filter: id + "/set", isClean: isClean})
+	}
+	const unproven = "the client that has acknowledged it may not be the device, since user "
+
+	connect("gone", "plant", true).off()
+	forger := connect("gone", "display", true)
+	s.store("gone/set", "forged", "cistern.device=gone")
+	forger.expect("forged")
+
+	connect("late", "display", true).off()
+	late := connect("late", "plant", false)
+	s.store("late/set", "to the topic")
+	s.store("late/set", "to the device", "cistern.device=late")
+	late.expect("to the topic", "to the device")
+
+	connect("asleep", "plant", false).off()
+	connectPress(t, a, pressOptions{id: "third", user: "cam", isClean: true}).off() // the owner, who may not read the commands
+	connect("third", "plant", false).off()
+	for _, id := range []string{"asleep", "third"} {
+		forger := connect(id, "display", true)
+		s.store(id+"/set", id, "cistern.device="+id)
+		forger.expect(id)
+	}
+
+	s.expect("forged", `unknown gone display `+unproven+`"plant"`)
+	s.expect("to the topic", `unknown late plant `+unproven+`"display"`)
+	s.expect("to the device", `unknown late plant `+unproven+`"display"`)
+	for _, id := range []string{"asleep", "third"} {
+		connectPress(t, a, pressOptions{id: id, user: "plant"}).expect(id)
+		s.expect(id, "delivered "+id+" plant")
+	}
+}
+
+func TestTwoSitesWithOneName(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	first, _ := s.start("")
+	s.store("press/set", "before")
+	second, _ := s.start("")
+	n := 0
+	await.True(t, func() bool {
+		n++
+		s.store("press/set", fmt.Sprint(n))
+		return first.downlink.Status().HasNamesake || second.downlink.Status().HasNamesake
+	}, "a gateway to notice the other one")
+	await.True(t, func() bool {
+		return first.hasWarning(status.CommandsShared) || second.hasWarning(status.CommandsShared)
+	}, "the warning")
+}
+
+// A device that subscribes again doesn't get a retained message after the newer one from its backlog.
+func TestRetainedMessageFollowsNoNewerOne(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	a, _ := s.start("")
+	panel, p := newPress(t, a, "panel", ""), newPress(t, a, "press", "a/set")
+	p.subscribeTo("b/set", 1)
+	p.off()
+	s.store("a/set", "run a", "mqtt.retain=1")
+	panel.say("a/set", "stop a", false)
+	p = newPress(t, a, "press", "")
+	p.expect("run a", "stop a")
+	panel.say("b/set", "run b", true)
+	s.store("b/set", "stop b")
+	p.expect("run b", "stop b")
+	s.store("c/set", "last", "mqtt.retain=1")
+	for _, filter := range []string{"a/set", "b/set", "c/set"} {
+		p.subscribeTo(filter, 1)
+	}
+	p.expect("last")
+}
+
+// Retained commands are state: they don't expire, and wait for a subscriber. Clocks don't decide between them and local ones.
+func TestRetainedCommands(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	s.reportTime(24 * time.Hour) // so commands have later timestamps than local messages
+	a, stop := s.start("")
+	a.awaitUpstreamTime(t)
+	panel := newPress(t, a, "panel", "")
+	s.store("press/set", "run", "mqtt.retain=1")
+	panel.say("press/set", "stop", true)
+	panel.say("lamp/set", "off", true)
+	deletion := newCommand("pump/set", "deletion", "mqtt.retain=1")
+	deletion.Value = nil
+	s.send(deletion)
+	s.store("lamp/set", "on", "mqtt.retain=true")
+	s.store("fan/set", "for another", "mqtt.retain=1", "cistern.device=fan")
+	expiring := newCommand("door/set", "open", "mqtt.retain=1", "mqtt.expiry=1")
+	expiring.Timestamp = time.Now().Add(24 * time.Hour)
+	s.send(expiring)
+	s.expect("open", "expired")
+	s.expect("run", "unknown no device has acknowledged it: a newer retained message has replaced it")
+	s.expect("deletion", "unknown no device has acknowledged it: it has deleted")
+	stop()
+
+	a, _ = runWithClock(t, a.config, synced())
+	a.awaitUpstreamTime(t)
+	p := newPress(t, a, "late", "door/set")
+	for _, filter := range []string{"fan/set", "press/set", "lamp/set", "lamp/set"} {
+		p.subscribeTo(filter, 1)
+	}
+	p.expect("stop")
+	if m := p.receive("on"); m.Properties.Has(packet.MessageExpiryInterval) {
+		t.Error("a retained command has an expiry")
+	} else {
+		p.ack(m, packet.Success)
+	}
+	p.expect("on")
+	s.expect("on", "delivered late")
+}
+
+func (a *Agent) awaitUpstreamTime(t *testing.T) {
+	t.Helper()
+	a.awaitReading(t)
+	a.reporter.Reports.SendSoon()
+	await.True(t, func() bool { _, ok := a.outbox.CentreTime(); return ok }, "the upstream's time")
+}
+
+// reportTime makes the upstream report its time in its responses to reports, ahead of the real one.
+func (s *sender) reportTime(ahead time.Duration) {
+	s.upstream.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		s.upstream.KeepControl()
+		req := r.(*kmsg.ProduceRequest)
+		if h, _, _, _ := batch.Cut(req.Topics[0].Partitions[0].Records); h.Producer != batch.NoProducer { // not a report
+			return nil, nil, false
+		}
+		resp := req.ResponseKind().(*kmsg.ProduceResponse)
+		resp.Topics = []kmsg.ProduceResponseTopic{{Topic: req.Topics[0].Topic, TopicID: req.Topics[0].TopicID,
+			Partitions: []kmsg.ProduceResponseTopicPartition{{Partition: req.Topics[0].Partitions[0].Partition, LogAppendTime: time.Now().Add(ahead).UnixMilli()}}}}
+		return resp, nil, true
+	})
+}
+
+// After a power cut the clock may be hours behind, so commands wait until it is set. They don't hold up local control.
+func TestCommandsWaitForTheTime(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	a, stop := s.start("[status]\nreport = '0s'") // the upstream's time comes with the response to a report
+	newPress(t, a, "door", "door/set").off()
+	newPress(t, a, "press", "press/set").off()
+	s.store("door/set", "open")
+	s.store("press/set", "run")
+	stop()
+
+	isSynced := new(atomic.Bool)
+	a, _ = runWithClock(t, a.config, isSynced)
+	door, press := newPress(t, a, "door", "door/state"), newPress(t, a, "press", "")
+	a.awaitWarning(t, status.CommandsAwaitTime)
+	door.say("door/state", "other topics go on", false)
+	door.expect("other topics go on")
+	door.say("press/set", "stop", false)
+	press.expect("stop")
+	s.expect("run", "rejected it was held up, and a newer message")
+	isSynced.Store(true)
+	a.clock.Check()
+	door.expect("open")
+	s.send(newCommand("press/set", "next"))
+	press.expect("next")
+}
+
+// A site without any clock takes the time from a command that it sees arrive. For those that have waited, it asks the upstream.
+func TestUpstreamHasTheTime(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	a, stop := runWithClock(t, newAgent(t, s.toml()).config, new(atomic.Bool))
+	a.awaitReading(t)
+	p := newPress(t, a, "door", "door/set")
+	s.send(newCommand("door/set", "live"))
+	p.expect("live")
+	p.off()
+	stop()
+
+	s.reportTime(time.Hour)
+	s.send(newCommand("door/set", "an hour old", "mqtt.expiry=60"), newCommand("door/set", "has waited"))
+	a, _ = runWithClock(t, a.config, new(atomic.Bool))
+	newPress(t, a, "door", "").expect("has waited")
+	s.expect("an hour old", "expired")
+}
+
+// After a crash, a session is older than the last acknowledgments. The device gets neither the command again, nor the older
+// local message without it.
+func TestDeliveredCommandDoesNotComeAgain(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	a, stop := s.start("")
+	p := newPress(t, a, "press", "a/set")
+	before := a.tables.sessions.Newest("press")
+	p.say("a/set", "start", false)
+	s.send(newCommand("a/set", "stop"))
+	p.expect("start", "stop")
+	s.expect("stop", "delivered")
+	p.off()
+	await.True(t, func() bool { return !slices.Equal(a.tables.sessions.Newest("press"), before) }, "the session to be saved")
+	await.NoError(t, a.tables.sessions.Delete(t.Context(), "press"))
+	await.NoError(t, a.tables.sessions.Put(t.Context(), "press", before))
+	stop()
+
+	a, _ = runWithClock(t, a.config, synced())
+	p = newPress(t, a, "press", "")
+	s.send(newCommand("a/set", "next"))
+	p.expect("next")
+}
+
+// A site that can't prove that a command is new holds it back, whatever has happened to its disk and to its consumer group.
+func TestOldCommandsAreHeldBack(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct{ isRestored, hasGroup bool }{
+		"new disk": {false, true}, "new disk, group expired": {false, false}, "restored": {true, true}, "restored, group expired": {true, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newSender(t, 1)
+			a, stop := s.start("")
+			newPress(t, a, "press", "a/set").off()
+			newPress(t, a, "door", "door/set").off()
+			s.store("door/set", "pending in the image")
+			s.store("c/set", "retained in the image", "mqtt.retain=1")
+			stop()
+			c := copyCard(t, a.config)
+			if !test.isRestored {
+				c = newAgent(t, s.toml()).config
+			}
+
+			a, stop = runWithClock(t, a.config, synced())
+			s.send(newCommand("a/set", "done"), newCommand("b/set", "state", "mqtt.retain=1"))
+			newPress(t, a, "press", "").expect("done")
+			s.expect("done", "delivered")
+			s.expect("state", "pending")
+			admin, groups := kadm.NewClient(s.client), []string{"cistern/orders:plant"}
+			await.True(t, func() bool {
+				offsets, _ := admin.FetchOffsets(t.Context(), groups[0])
+				o, _ := offsets.Lookup(commandsTopic, 0)
+				return o.At == 4
+			}, "the group's offset")
+			stop()
+			if !test.hasGroup {
+				_, err := admin.DeleteGroups(t.Context(), groups...)
+				await.NoError(t, err)
+			}
+			unread := newCommand("a/set", "unread")
+			unread.Timestamp = time.Now().Add(-time.Second)
+			s.send(unread)
+
+			a, _ = runWithClock(t, c, synced())
+			p := newPress(t, a, "press", "a/set")
+			p.subscribeTo("b/set", 1)
+			s.expect("unread", "unknown the site has held it back")
+			if test.hasGroup {
+				p.subscribeTo("c/set", 1)
+			}
+			s.send(newCommand("a/set", "new"))
+			p.expect("new")
+			s.expect("new", "delivered")
+			a.awaitWarning(t, status.CommandsHeldBack)
+			if test.isRestored && test.hasGroup {
+				s.expect("pending in the image", "unknown the site's disk is an old image")
+			}
+			if got := s.receipts["done"]; slices.ContainsFunc(got, func(r string) bool { return strings.HasPrefix(r, "expired") || strings.HasPrefix(r, "rejected") }) {
+				t.Errorf("a delivered command has the receipts %q", got)
 			}
 		})
 	}
 }
 
-// TestOrderWaitsForTheTime: after a power cut the clock may be hours behind. An order with an expiry waits until it is set.
-func TestOrderWaitsForTheTime(t *testing.T) {
+// Other traffic deletes no pending command. But a command is not delivered without the local message that has followed it.
+func TestFloodKeepsPendingCommands(t *testing.T) {
 	t.Parallel()
-	d := newDesk(t, 1)
-	c := newAgent(t, d.toml()+"[status]\nreport = '0s'").config // the centre's time comes with the answer to a report
+	s := newSender(t, 1)
+	c := newAgent(t, s.toml()).config
+	c.Internal.SegmentBytes, c.Storage.MaxBytes, c.Streams[0].Partitions = 256<<10, 32*256<<10, 1
 	a, stop := runWithClock(t, c, synced())
-	newPress(t, a, "door", "door/set", 1).off()
-	d.send(newOrder("door/set", "1"), newOrder("door/set", "2", "mqtt.expiry=3600"), newOrder("door/set", "3"))
-	d.expect("3", "stored")
+	a.awaitReading(t)
+	newPress(t, a, "press", "press/set").off()
+	newPress(t, a, "door", "door/set").off()
+	s.store("press/set", "run")
+	s.store("door/set", "open")
+	camera := newPress(t, a, "camera", "")
+	camera.say("press/set", "stop", false)
+	await.True(t, func() bool { return hasSuccessor(a) }, "the ledger to find the local message")
 	stop()
 
-	isSynced := new(atomic.Bool)
-	a, _ = runWithClock(t, c, isSynced)
-	p := newPress(t, a, "door", "#", 1)
-	p.expect("1")
-	await.True(t, func() bool { return a.hasWarning(status.OrdersAwaitTime) }, "the warning")
-	p.wait(p.Publish("door/state", 1, false, "other messages go on"))
-	p.expect("other messages go on")
-	isSynced.Store(true)
-	a.clock.Check()
-	p.expect("2", "3")
+	a, _ = runWithClock(t, c, synced())
+	camera = newPress(t, a, "camera", "")
+	log := a.store.Log(metadata.PartitionID{Stream: metadata.DefaultStream})
+	for log.StartOffset() < 40 { // more than the size of the commands' segment, and of those after it
+		camera.say("cam/1", string(noise(100_000)), false)
+		awaitDrained(t, log.HighWatermark(), a)
+	}
+	newPress(t, a, "door", "").expect("open")
+	p := newPress(t, a, "press", "")
+	s.expect("run", "rejected a newer message on its topic was deleted")
+	s.send(newCommand("press/set", "next"))
+	p.expect("next")
 }
 
-// TestWaitForTheTimeEnds: an order that has waited for its whole expiry has expired. The next one arrives.
-func TestWaitForTheTimeEnds(t *testing.T) {
-	t.Parallel()
-	d := newDesk(t, 1)
-	c := newAgent(t, d.toml()+"[status]\nreport = '0s'").config
-	a, stop := runWithClock(t, c, synced())
-	newPress(t, a, "door", "door/set", 1).off()
-	d.send(newOrder("door/set", "1", "mqtt.expiry=2"), newOrder("door/set", "2"))
-	d.expect("2", "stored")
-	stop()
-	a, _ = runWithClock(t, c, new(atomic.Bool))
-	newPress(t, a, "door", "", 1).expect("2")
-}
-
-// TestRetainedOrderExpires: a device that subscribes later gets only the retained order that has not expired.
-func TestRetainedOrderExpires(t *testing.T) {
-	t.Parallel()
-	d := newDesk(t, 1)
-	a, _ := runWithClock(t, newAgent(t, d.toml()).config, synced())
-	d.send(newOrder("door/set", "open", "mqtt.retain=1", "mqtt.expiry=1"), newOrder("lamp/set", "on", "mqtt.retain=1", "mqtt.expiry=3600"))
-	d.expect("open", "expired")
-	d.expect("on", "stored")
-	p := newPress(t, a, "late", "door/set", 1)
-	p.wait(p.Subscribe("lamp/set", 1, nil))
-	p.expect("on")
-	d.expect("on", "taken late")
-}
-
-// TestCentreHasTheTime: a gateway without a time service takes the time of the centre.
-func TestCentreHasTheTime(t *testing.T) {
-	t.Parallel()
-	d := newDesk(t, 1)
-	d.centre.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
-		d.centre.KeepControl()
-		// kfake ignores a topic's LogAppendTime, and obeys that of a batch.
-		b := r.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records
-		if h, _, _, _ := batch.Cut(b); h.Producer == batch.NoProducer { // a report
-			b[22] |= 8
-			binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
+// hasSuccessor reports whether an entry of the downlink's table names a local message.
+func hasSuccessor(a *Agent) bool {
+	for _, t := range a.tables.all {
+		for _, value := range t.Range("c/") {
+			if strings.Contains(string(value), "\xa2su") {
+				return true
+			}
 		}
-		return nil, nil, false
-	})
-	a, _ := runWithClock(t, newAgent(t, d.toml()).config, new(atomic.Bool))
-	p := newPress(t, a, "door", "door/set", 1)
-	d.send(newOrder("door/set", "1", "mqtt.expiry=3600"))
-	p.expect("1")
+	}
+	return false
 }
 
-// TestReceiptsOfDeliveries: for QoS 0, for retained orders, and for one device of several.
-func TestReceiptsOfDeliveries(t *testing.T) {
+// A burst is not limited by the room for pending commands, and a device that is off can't take that room from the others.
+func TestManyCommands(t *testing.T) {
 	t.Parallel()
-	d := newDesk(t, 1)
-	a, _ := runWithClock(t, newAgent(t, d.toml()).config, synced())
-	watcher := newPress(t, a, "watcher", "#", 0)
-	d.send(newOrder("a/set", "1"), newOrder("a/set", "2", "cistern.device=press", "mqtt.retain=true"))
-	watcher.expect("1", "2")
-	d.expect("1", "sent watcher")
-	d.expect("2", "stored")
-	p := newPress(t, a, "press", "a/set", 1)
-	p.expect("2")
-	d.expect("2", "taken press")
-	await.True(t, func() bool { return a.downlink.Status().Counts == downlink.Counts{Stored: 2} }, "no order to wait")
-
-	p.wait(p.Subscribe("+/set", 1, nil))
-	p.expect("2")
-	d.send(newOrder("a/set", "3"))
-	p.expect("3")
-	d.expect("3", "taken press")
-	if got, want := d.receipts["2"], []string{"stored ", "taken press"}; !slices.Equal(got, want) {
-		t.Errorf("got the receipts %q, want %q", got, want)
+	s := newSender(t, 1)
+	a, _ := s.start("")
+	const n = 3200 // with these long topics, more than fit
+	on, off := strings.Repeat("a", 1000)+"/set", strings.Repeat("b", 1000)+"/set"
+	newPress(t, a, "off", off).off()
+	p := newPress(t, a, "on", on)
+	burst := func(topic string) (all []*kgo.Record, payloads []string) {
+		for i := range n {
+			payloads = append(payloads, fmt.Sprint(i))
+			all = append(all, &kgo.Record{Topic: commandsTopic, Key: []byte(topic), Value: []byte(payloads[i])})
+		}
+		return all, payloads
 	}
+	all, payloads := burst(on)
+	s.send(all...)
+	p.expect(payloads...)
+	all, _ = burst(off)
+	s.send(append(all, newCommand(off, "too many"), newCommand(on, "other"))...)
+	s.expect("too many", "rejected the site has no room")
+	p.expect("other")
+	s.expect("other", "delivered")
 }
 
-// TestNewCardRepeatsNoOrder: the centre has the offset of a site that has lost its own.
-func TestNewCardRepeatsNoOrder(t *testing.T) {
-	t.Parallel()
-	d := newDesk(t, 1)
-	a, stop := runWithClock(t, newAgent(t, d.toml()).config, synced())
-	newPress(t, a, "press", "a/set", 1)
-	for _, id := range []string{"1", "2"} { // the offset is committed before the next order is read
-		d.send(newOrder("a/set", id))
-		d.expect(id, "stored")
-	}
-	stop()
-	d.send(newOrder("a/set", "3"))
-	runWithClock(t, newAgent(t, d.toml()).config, synced())
-	d.expect("3", "stored")
-	if got := d.receipts["1"]; len(got) != 1 {
-		t.Errorf("the first order has the receipts %q, want one", got)
-	}
-}
-
-// TestOrdersOnASite: one gateway reads, and devices at both get the orders.
-func TestOrdersOnASite(t *testing.T) {
-	d := newDesk(t, 1)
-	with := newAgent(t, d.toml()).config
-	gateways := runTwo(t, func(_ int, c *config.Config) {
-		c.Uplink, c.Downlink = with.Uplink, with.Downlink
+// One gateway reads, and devices at both get the commands. The one without a clock gets the time from the other.
+func TestCommandsOnASite(t *testing.T) {
+	s := newSender(t, 1)
+	with := newAgent(t, s.toml()+"[status]\nreport = '0s'").config
+	var gateways [2]*Agent
+	for i, c := range siteOfTwo(t) {
+		c.Gateway.Site, c.Uplink, c.Downlink, c.Status.Report = with.Gateway.Site, with.Uplink, with.Downlink, 0
 		c.Streams = append(c.Streams, with.Streams[1:]...)
-	})
-	presses := []*press{newPress(t, gateways[0], "p0", "all/set", 1), newPress(t, gateways[1], "p1", "+/set", 2)}
-	for _, id := range []string{"1", "2"} {
-		d.send(newOrder("all/set", id, "mqtt.qos=2"))
-		for i, p := range presses {
-			p.expect(id)
-			d.expect(id, fmt.Sprint("taken p", i))
-		}
+		isSynced := new(atomic.Bool)
+		isSynced.Store(i == 0)
+		gateways[i], _ = runWithClock(t, c, isSynced)
+	}
+	electFirst(t, gateways[0])
+	t.Cleanup(func() { gateways[0].removeG1(t) })
+	for i, g := range gateways {
+		p := connectPress(t, g, pressOptions{id: fmt.Sprint("p", i), filter: "all/set", qos2: true})
+		await.True(t, func() bool { return gateways[0].downlink.Status().IsReading || gateways[1].downlink.Status().IsReading }, "a gateway to read commands")
+		s.send(newCommand("all/set", p.id, "mqtt.qos=2", "cistern.device="+p.id))
+		p.expect(p.id)
+		s.expect(p.id, "delivered "+p.id)
 	}
 	for _, g := range gateways {
-		await.True(t, func() bool { return g.downlink.Status().Counts == downlink.Counts{Stored: 2} }, "the counts at each gateway")
+		g.awaitCounts(t, downlink.Counts{Stored: 2, Delivered: 2})
 	}
 }
 
@@ -375,18 +914,23 @@ func TestLimitedUpstreamWithFixedTopic(t *testing.T) {
 	for key, version := range map[kmsg.Key]int16{kmsg.Produce: 7, kmsg.Fetch: 6, kmsg.Metadata: 5, kmsg.DescribeProducers: -1, kmsg.FindCoordinator: -1} {
 		versions.SetMaxKeyVersion(key.Int16(), version)
 	}
-	d := newDesk(t, 1, kfake.MaxVersions(versions), kfake.SeedTopics(1, "telemetry"))
-	d.send(newOrder("a/set", "early"))
-	toml := strings.Replace(d.toml(), "[downlink]", "topic = 'telemetry'\n[downlink]", 1)
-	a, _ := runWithClock(t, newAgent(t, toml).config, synced())
-	d.expect("early", "stored")
-	p := newPress(t, a, "press", "b/set", 1)
-	d.send(newOrder("b/set", "1"))
+	s := newSender(t, 1, kfake.MaxVersions(versions), kfake.SeedTopics(1, "telemetry"))
+	early := newCommand("a/set", "early")
+	early.Timestamp = time.Now().Add(-time.Minute)
+	s.send(early)
+	toml := strings.Replace(s.toml(), "[downlink]", "topic = 'telemetry'\n[downlink]", 1)
+	a, stop := runWithClock(t, newAgent(t, toml).config, synced())
+	s.expect("early", "unknown the site has held it back")
+	newPress(t, a, "press", "b/set").off()
+	stop()
+	s.send(newCommand("b/set", "1"))
+	a, _ = runWithClock(t, a.config, synced())
+	p := newPress(t, a, "press", "")
 	p.expect("1")
-	d.expect("1", "taken press")
+	s.expect("1", "delivered press")
 
-	p.wait(p.Publish("press/speed", 1, false, "3"))
-	records := newClient(t, d.address, kgo.ConsumeTopics("telemetry")).PollFetches(await.Context(t)).Records()
+	p.say("press/speed", "3", false)
+	records := newClient(t, s.address, kgo.ConsumeTopics("telemetry")).PollFetches(await.Context(t)).Records()
 	if len(records) != 1 || string(records[0].Key) != "press/speed" {
 		t.Errorf("got %d records in the fixed topic, want only that of the device", len(records))
 	}

@@ -27,7 +27,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	c := mqtt.Config{
 		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]mqtt.Access{}, Router: a.router, Limits: m.Limits,
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
-		Orders: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
+		Commands: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
 	c.Retain = a.retained.Keep
 	c.Connections = a.connectionStates()

@@ -129,7 +129,7 @@ func (a *Agent) openReporter() error {
 		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
 		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.ownIngest, Flash: a.flashShares, Budget: a.budget,
 		Outbox: a.outbox, Poster: a.outbox.Poster(), Logins: &a.logins, Retained: a.retained, Kafka: a.kafka.Server, Settings: a.settings.Describe,
-		Downlink: a.downlink.Status, Incidents: a.incidents, OpenError: a.site.ReplicaError,
+		Downlink: a.downlinkStatus, Incidents: a.incidents, OpenError: a.site.ReplicaError,
 		Servers: func() *report.Servers {
 			server := a.mqtt.Load()
 			if server == nil {

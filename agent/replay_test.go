@@ -3,7 +3,9 @@ package agent
 import (
 	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"net"
 	"reflect"
 	"slices"
 	"strings"
@@ -16,6 +18,7 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/drain/replay"
+	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/export"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/mosquittotest"
@@ -154,8 +157,8 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 	err := status.NewClient(g0.status.Socket).Replay(await.Context(t), status.ReplayRequest{}, func(p status.ReplayProgress) {
 		if got = p; !p.Searching && p.Waiting != "" && waiting == "" {
 			waiting = p.Waiting
-			uplinks[1].isFatal.Store(true)
-			uplinks[1].lose()
+			uplinks[1].Close()
+			uplinks[1].network.Cut()
 			pause(false)
 		}
 	})
@@ -399,4 +402,35 @@ func TestCopiesReachNoDevice(t *testing.T) {
 	address = a.awaitMQTT(t)
 	subscribers = map[string]*rawClient{"away": dialMQTT(address, "", "away", false)}
 	check("after a restart")
+}
+
+// badUplink is a way to a broker that a test can break.
+type badUplink struct {
+	net.Listener
+	network sinktest.Network
+}
+
+func newBadUplink(t *testing.T, broker string) *badUplink {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	await.NoError(t, err)
+	t.Cleanup(func() { l.Close() })
+	u := &badUplink{Listener: l}
+	go func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			go pass(u.network.Wrap(c), broker)
+		}
+	}()
+	return u
+}
+
+// pass copies the bytes between a gateway and a broker.
+func pass(gateway net.Conn, address string) {
+	defer gateway.Close()
+	broker, err := net.Dial("tcp", address)
+	if err != nil {
+		return
+	}
+	defer broker.Close()
+	go func() { io.Copy(gateway, broker); gateway.Close() }()
+	io.Copy(broker, gateway)
 }

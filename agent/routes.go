@@ -55,7 +55,7 @@ func (a *Agent) routes() []mqtt.Route {
 		}
 		routes = append(routes, r)
 	}
-	// Subscribers also get orders, and messages from streams that only other gateways have a route to. Messages that arrive
+	// Subscribers also get commands, and messages from streams that only other gateways have a route to. Messages that arrive
 	// here match an earlier route.
 	if a.config.Downlink.Topic != "" {
 		routes = append(routes, mqtt.Route{Filter: "#", Stream: metadata.OrdersStream, Acks: metadata.AcksAll})

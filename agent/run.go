@@ -167,9 +167,8 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 		return err
 	}
 	a.mqtt.Store(server)
-	parts.start("orders", a.site.WhileMember(a.downlink.Read))
-	parts.start("ledger of orders", a.downlink.KeepLedger)
-	parts.start("receipts", a.downlink.WriteReceipts)
+	parts.start("command reader", a.site.WhileMember(a.downlink.Read))
+	parts.start("commands", func(ctx context.Context) error { return a.downlink.Run(ctx, server) })
 	parts.start("sessions", a.sessions.Run)
 	if a.hasPeers() {
 		parts.start("users", a.site.Users.CountChanges)

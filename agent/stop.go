@@ -48,10 +48,10 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	a.log.Info("stopping")
 	a.heartbeat.Expect(process.StopMax, "the stop")
 	a.board.Show(board.ShuttingDown)
-	parts.cancel("settings", "status", "mqtt", "kafka", "external brokers", "orders", "reports") // no more records come in
+	parts.cancel("settings", "status", "mqtt", "kafka", "external brokers", "command reader", "reports") // no more records come in
 	var errs []error
 	stopServers := func() error {
-		return parts.stop(limits.part, "external brokers", "mqtt", "floating address", "relay", "kafka", "sessions", "receipts", "ledger of orders", "orders", "retained messages", "reports")
+		return parts.stop(limits.part, "external brokers", "mqtt", "floating address", "relay", "kafka", "sessions", "command reader", "commands", "retained messages", "reports")
 	}
 	commit := func() error {
 		return within(limits.commit, "the last commit", func() error { a.closeIngest(); return nil })

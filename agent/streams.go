@@ -50,6 +50,9 @@ func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig) error
 		return fmt.Errorf("%w: topic = %q in the gateway's [uplink.kafka] is for one stream: use topic = %q, or declare a [[stream]] with drain = false",
 			metadata.ErrNotAllowed, topic, topic+".{stream}")
 	}
+	if err := a.config.CheckStreamTopic(c.Name); err != nil && c.Drains() {
+		return fmt.Errorf("%w: the stream %q %w", metadata.ErrNotAllowed, c.Name, err)
+	}
 	c.FirstTarget = a.config.FirstTarget(&c)
 	if _, err := a.site.Order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
 		return err

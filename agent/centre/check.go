@@ -45,9 +45,6 @@ func (o *Outbox) TryUpstream(ctx context.Context, hasSite func(*segstore.Store) 
 		return report, nil
 	case *mqttsink.Sink:
 		needs := mqttsink.Needs{ViaProxy: viaProxy, LiveFirst: liveFirst, IsRandomID: o.config.Uplink.MQTT.ClientID == ""}
-		if commands != "" {
-			needs.CommandFilter = commands + "/#"
-		}
 		return sink.Check(ctx, needs), nil
 	}
 	return preflight.Report{}, fmt.Errorf("there is no check for an upstream of type %T", sink)

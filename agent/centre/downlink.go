@@ -5,41 +5,42 @@ import (
 
 	"cistern/bridge/downlink"
 	"cistern/bridge/downlink/kafkasource"
-	"cistern/bridge/downlink/mqttsource"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
-	"cistern/bridge/drain/mqttsink"
 	"cistern/gossip/metadata"
 )
 
-// OrderSource returns the reader of the orders at the centre, or nil without [downlink]. It does not connect yet.
-func (o *Outbox) OrderSource() (downlink.Source, error) {
+// CommandSource returns the reader of the commands upstream, or nil without [downlink]. It does not connect yet.
+func (o *Outbox) CommandSource() (downlink.Source, error) {
 	site := o.config.Gateway.Site
 	topic := o.config.Downlink.TopicOf(site)
-	if topic == "" {
+	sink, isKafka := o.sink.(*kafkasink.Sink)
+	if topic == "" || !isKafka {
 		return nil, nil
 	}
-	switch sink := o.sink.(type) {
-	case *kafkasink.Sink:
-		c, err := o.kafkaConfig()
-		source := &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: commandGroup(site), Fallbacks: sink.Fallbacks(),
-			Wait: kafkasink.ProbeInterval - 2*time.Second, Answered: sink.NoteAnswer, Logger: o.log}
-		if c.CreateTopics {
-			source.CreateTopic = sink.CreateTopic
-		}
-		return source, err
-	case *mqttsink.Sink:
-		return &mqttsource.Source{Sink: sink, Site: site, Topic: topic}, nil
+	c, err := o.kafkaConfig()
+	source := &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: commandGroup(site), SiteID: o.siteID, Fallbacks: sink.Fallbacks(),
+		Wait: kafkasink.ProbeInterval - 2*time.Second, Answered: sink.NoteAnswer, Logger: o.log}
+	if c.CreateTopics {
+		source.CreateTopic = sink.CreateTopic
 	}
-	return nil, nil
+	return source, err
+}
+
+// siteID implements kafkasource.Source.SiteID.
+func (o *Outbox) siteID() string {
+	if o.cfg.IsAlone {
+		return o.cfg.InstanceID
+	}
+	return o.site.Image().Site
 }
 
 // commandGroup returns the consumer group that has a site's position in its commands.
 func commandGroup(site string) string { return "cistern/orders:" + site }
 
-// MayReadOrders implements downlink.Config.MayRead. The gateway that drains the receipts reads the orders. It does so outside of
+// MayReadCommands implements downlink.Config.MayRead. The gateway that drains the receipts reads the commands. It does so outside of
 // the uplink's hours too, but not beyond its daily bytes.
-func (o *Outbox) MayReadOrders() bool {
+func (o *Outbox) MayReadCommands() bool {
 	if o.Cursors.IsCutOff() || !o.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
 		return false
 	}

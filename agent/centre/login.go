@@ -9,7 +9,6 @@ import (
 	"cistern/agent/config"
 	"cistern/bridge/certs"
 	"cistern/bridge/dialer"
-	"cistern/bridge/drain/mqttsink"
 	"cistern/bridge/kafka"
 )
 
@@ -34,22 +33,6 @@ func KafkaClient(u *config.Uplink, name string) (kafka.Config, error) {
 		return kafka.Config{}, err
 	}
 	return openKafka(l, &u.Kafka, name, (&dialer.Dialer{Proxy: proxy}).Dial)
-}
-
-// MQTTClient returns a sink with the address and login of a central MQTT broker, for a program other than the gateway. Only its
-// method ResumeV5 is of use.
-func MQTTClient(u *config.Uplink) (*mqttsink.Sink, error) {
-	l := new(certs.Logins)
-	proxy, err := openProxy(l, &u.Proxy)
-	if err != nil {
-		return nil, err
-	}
-	login, err := l.Open(u.MQTT.TLS, u.MQTT.PasswordFile)
-	if err != nil {
-		return nil, err
-	}
-	return mqttsink.New(mqttsink.Config{URL: u.MQTT.URL, User: u.MQTT.User, Password: login.Password, TLS: login.TLS, ALPN: u.MQTT.ALPN,
-		FallbackURLs: u.MQTT.FallbackURLs, Dial: (&dialer.Dialer{Proxy: proxy}).Dial})
 }
 
 // openKafka returns the settings of the connections to a central Kafka cluster. name is that of the gateway.

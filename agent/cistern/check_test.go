@@ -121,11 +121,11 @@ func TestCheckTriesUpstream(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "cistern.toml")
 	configure := func(more string) {
-		await.NoError(t, os.WriteFile(file, []byte("[gateway]\ndata = 'data'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\n"+more), 0o644))
+		await.NoError(t, os.WriteFile(file, []byte("[gateway]\nsite = 'plant'\ndata = 'data'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\n"+more), 0o644))
 	}
 	upstream := kafkaCentre(t)
 	configure(upstream + "[downlink]\ntopic = 'commands'\n")
-	expectRun(t, "", exitOK, `(?s)topic mqtt .*topic cistern-receipts .*topic cistern.status .*topic commands .*\n\nGuarantee: exactly-once`, "check", "--config", file)
+	expectRun(t, "", exitOK, `(?s)topic mqtt .*topic cistern-receipts.plant\n.*topic cistern.status .*topic commands .*\n\nGuarantee: exactly-once`, "check", "--config", file)
 
 	closed := fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
 	configure(fmt.Sprintf("[uplink.mqtt]\nurl = 'mqtt://%s'\n", closed))

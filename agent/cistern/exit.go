@@ -22,9 +22,10 @@ const (
 	exitUsage      = 2 // wrong flags, arguments or configuration
 	exitNotRunning = 3
 	exitDamaged    = 4 // check found damage
-	exitRefused    = 5 // an order has expired, or was refused
-	exitWaiting    = 6 // an order has no result yet
+	exitRefused    = 5 // a command has expired, or was rejected
+	exitWaiting    = 6 // a command has no result yet
 	exitUpstream   = 7 // check found that the upstream does not work
+	exitUnknown    = 8 // a command may have reached its device, or not
 
 	exitNoRestart = 78 // only of the service: RestartPreventExitStatus in its unit
 )

@@ -22,7 +22,7 @@ needs no configuration: "cistern run" starts one.
 const rootHelpEnd = `
 "cistern completion" prints a script that completes commands in your shell.
 Exit status: 0 success; 1 failure; 2 wrong flags, arguments or configuration;
-3 no running gateway; 4 damage found by check or dump; 5 and 6 see send;
+3 no running gateway; 4 damage found by check or dump; 5, 6 and 8 see send;
 7 check found a failure of the upstream.
 `
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/config"
 	"cistern/agent/desk"
 	"cistern/bridge/downlink"
 	"cistern/bridge/mqtt/message"
@@ -20,45 +21,46 @@ import (
 	"cistern/gossip/metadata"
 )
 
-const sendHelp = `Send gives the centre an order for a device: an MQTT message, which the site
-fetches and delivers. It prints the receipts as they come.
+const sendHelp = `Send sends a command to a device through Kafka: an MQTT message, which the site
+fetches and delivers. It prints the delivery receipts as they come.
 
     $ cistern send press-7/set '{"speed":3}' --site plant-7
-    at plant-7 14:02:11 · taken by press-7 14:02:12
+    pending at plant-7 14:02:11 · delivered to press-7 14:02:12
 
-The order waits while the site has no uplink, or the device is off. Ending this
-command does not take it back. Give an order that must not arrive late an
---expiry:
+The command is for the client that --device names, or else for one that is
+subscribed to exactly its topic. Without such a client it is rejected.
 
-    $ cistern send door/open '' --expiry 30s
+It waits while the site has no uplink, or while a device with a persistent
+session is off, but no longer than its expiry. Stopping "send" does not take it
+back. Give a command that must not arrive late a short --expiry:
 
-A PAYLOAD of - is read from stdin. The first subscriber that takes the order
-ends the command. If there are several, name the one that counts with --device.
+    $ cistern send door/open '' --expiry 30s --site plant-7
 
-The centre is found as by "cistern fleet". The file in --config may also have
-the site in [gateway], and [downlink] as the gateways have it. At Kafka the
-topic is otherwise cistern.orders.SITE. You need the rights to write this topic
-and to read cistern-receipts. An MQTT centre needs MQTT 5, and a file with
-[uplink.mqtt] and [downlink].
+A PAYLOAD of - is read from stdin.
 
-Exit status: 0 taken by a device, or with --wait 0 by the centre; 5 expired or
-refused; 6 no result yet, so the order may still arrive. After any other status
-nothing was sent.
+Kafka is found as by "cistern fleet". The file in --config may also have the
+site in [gateway], and [downlink] as the gateways have it. Otherwise the Kafka
+topic is cistern.orders.SITE. You need permission to write this topic, and to
+read cistern-receipts.SITE. See docs/commands.md.
+
+Exit status: 0 delivered, or with --wait 0 stored by Kafka; 5 expired or
+rejected; 6 no result yet, so it may still arrive; 8 unknown: the device may
+have got it. After any other status nothing was sent.
 `
 
 // sendCommand holds the flags of `cistern send`.
 type sendCommand struct {
-	centre centreFlags
-	desk   deskFlags
-	order  desk.Order
-	json   bool
+	centre  centreFlags
+	desk    deskFlags
+	command desk.Command
+	json    bool
 }
 
 func newSend() *cobra.Command {
 	var s sendCommand
 	c := &cobra.Command{
 		Use:   "send TOPIC PAYLOAD",
-		Short: "send an order to a device, through the centre",
+		Short: "send a command to a device, through Kafka",
 		Long:  sendHelp,
 		Args:  arguments(2, 2, "a TOPIC and a PAYLOAD"),
 		RunE:  s.run,
@@ -66,15 +68,15 @@ func newSend() *cobra.Command {
 	s.centre.add(c)
 	s.desk.add(c)
 	flags := c.Flags()
-	flags.DurationVar(&s.order.Expiry, "expiry", 0, "the `TIME` after which no device gets the order")
-	flags.IntVar(&s.order.QoS, "qos", 1, "the `QOS`: 0, 1 or 2")
-	flags.BoolVar(&s.order.Retain, "retain", false, "keep it for later subscribers")
-	flags.StringVar(&s.order.Device, "device", "", "wait for the device with this client `ID`")
+	flags.DurationVar(&s.command.Expiry, "expiry", 0, "the `TIME` after which it expires (default 24h)")
+	flags.IntVar(&s.command.QoS, "qos", 1, "the `QOS`: 0, 1 or 2")
+	flags.BoolVar(&s.command.Retain, "retain", false, "keep it for later subscribers, by default for ever")
+	flags.StringVar(&s.command.Device, "device", "", "the client `ID` of the device")
 	takeBool(c, "json", &s.json)
 	return c
 }
 
-// deskFlags holds the flags of commands that send an order.
+// deskFlags holds the flags of commands that send something through Kafka.
 type deskFlags struct {
 	site string
 	wait time.Duration
@@ -87,8 +89,8 @@ func (f *deskFlags) add(c *cobra.Command) {
 }
 
 func (s *sendCommand) run(c *cobra.Command, args []string) error {
-	o := &s.order
-	if err := s.readOrder(c, args[0], args[1]); err != nil {
+	o := &s.command
+	if err := s.readCommand(c, args[0], args[1]); err != nil {
 		return err
 	}
 	cfg, err := s.centre.load(s.desk.site)
@@ -98,14 +100,14 @@ func (s *sendCommand) run(c *cobra.Command, args []string) error {
 	if cfg.Downlink.Topic != "" && len(cfg.Downlink.Allow) > 0 && !cfg.Downlink.Allows(o.Topic) {
 		fmt.Fprintf(c.ErrOrStderr(), "note: allow in [downlink] of this file has no filter for %s; the site decides\n", printable(o.Topic))
 	}
-	centre, err := desk.Open(&cfg)
+	sender, err := openSender(&cfg)
 	if err != nil {
-		return usageError("", "%w", err)
+		return err
 	}
-	defer centre.Close()
+	defer sender.Close()
 	line := &receiptLine{w: c.OutOrStdout(), site: cfg.Gateway.Site, json: s.json}
 	line.isTerminal = onTerminal(line.w) && !s.json
-	if err := give(c.Context(), centre, o, s.desk.wait > 0); err != nil {
+	if err := give(c.Context(), sender, o, s.desk.wait > 0); err != nil {
 		return err
 	}
 	if s.desk.wait <= 0 {
@@ -114,39 +116,57 @@ func (s *sendCommand) run(c *cobra.Command, args []string) error {
 	ctx, cancel := context.WithTimeout(c.Context(), s.desk.wait)
 	defer cancel()
 	defer line.end()
-	return line.follow(ctx, centre, o)
+	return line.follow(ctx, sender, o)
 }
 
-// readOrder completes and checks the order.
-func (s *sendCommand) readOrder(c *cobra.Command, topic, payload string) (err error) {
-	o := &s.order
+// openSender is desk.Open with hints.
+func openSender(cfg *config.Config) (*desk.Sender, error) {
+	sender, err := desk.Open(cfg)
+	switch {
+	case errors.Is(err, desk.ErrNoSite):
+		return nil, usageError(`name it with --site, as site in [gateway] of its gateways has it; "default" is no name`, "%w", err)
+	case errors.Is(err, desk.ErrNotKafka):
+		return nil, usageError("to reach devices through an MQTT broker, see docs/bridges.md", "%w", err)
+	case err != nil:
+		return nil, usageError("", "%w", err)
+	}
+	return sender, nil
+}
+
+// readCommand completes and checks the command.
+func (s *sendCommand) readCommand(c *cobra.Command, topic, payload string) (err error) {
+	o := &s.command
 	o.ID, o.Topic, o.Payload = desk.NewID(), topic, []byte(payload)
 	switch {
 	case !message.IsTopic(topic) || topic[0] == '$':
 		return usageError("topics look like press-7/set, without + and #, and without $ in front", "%q is not a topic for a device", topic)
+	case len(topic) > downlink.MaxTopicBytes:
+		return usageError("", "the topic has %s bytes; at most %s are allowed", human.Count(len(topic)), human.Count(downlink.MaxTopicBytes))
+	case c.Flags().Changed("device") && o.Device == "":
+		return usageError("leave it out to address a client that is subscribed to exactly the topic", "--device is empty")
 	case o.QoS < 0 || o.QoS > 2:
 		return usageError("", "--qos is %d; allowed are 0, 1 and 2", o.QoS)
 	case c.Flags().Changed("expiry") && (o.Expiry < time.Second || o.Expiry%time.Second != 0):
-		return usageError("leave it out for an order that never expires", "--expiry is %s; allowed are whole seconds, 1s or more", o.Expiry)
+		return usageError("the default is 24h", "--expiry is %s; allowed are whole seconds, 1s or more", o.Expiry)
 	}
 	if payload == "-" {
 		if o.Payload, err = io.ReadAll(io.LimitReader(c.InOrStdin(), metadata.BatchBytesMax)); err != nil {
 			return err
 		}
 	}
-	if len(o.Payload) > downlink.OrderBytesMax {
-		return usageError("", "the payload is too large: an order may have %s bytes", human.Count(downlink.OrderBytesMax))
+	if len(o.Payload) > downlink.MaxCommandBytes {
+		return usageError("", "the payload is too large: a command may have %s bytes", human.Count(downlink.MaxCommandBytes))
 	}
 	return nil
 }
 
-// give gives an order to the centre. With watch, centre.Receipt then returns its receipts.
-func give(ctx context.Context, centre desk.Centre, o *desk.Order, watch bool) (err error) {
+// give gives a command to Kafka. With watch, sender.Receipt then returns its receipts.
+func give(ctx context.Context, sender *desk.Sender, o *desk.Command, watch bool) (err error) {
 	if watch {
-		err = centre.Watch(ctx, o.ID)
+		err = sender.Watch(ctx, o.ID)
 	}
 	if err == nil {
-		err = centre.Send(ctx, o)
+		err = sender.Send(ctx, o)
 	}
 	if errors.Is(err, desk.ErrUnclear) {
 		return &exitError{err, "if you send it again, it may arrive twice; its id in receipts is " + o.ID, exitWaiting}
@@ -154,7 +174,7 @@ func give(ctx context.Context, centre desk.Centre, o *desk.Order, watch bool) (e
 	return fleetError(err)
 }
 
-// receiptLine prints the receipts of an order: on a terminal in one line that grows, otherwise one in each line.
+// receiptLine prints the receipts of a command: on a terminal in one line that grows, otherwise one in each line.
 type receiptLine struct {
 	w                io.Writer
 	site             string
@@ -162,72 +182,64 @@ type receiptLine struct {
 	steps            []string
 }
 
-// storedLag limits the wait for the receipt "stored" if that of a device has overtaken it.
-const storedLag = time.Second
+// receiptSource is the part of desk.Sender that reads receipts.
+type receiptSource interface {
+	Receipt(ctx context.Context) (downlink.Receipt, error)
+}
 
-// follow prints the receipts until one ends the order. It returns nil if a device has got the order.
-func (l *receiptLine) follow(ctx context.Context, centre desk.Centre, o *desk.Order) error {
+// follow prints the receipts until one has a final state. It returns nil if the command was delivered.
+func (l *receiptLine) follow(ctx context.Context, receipts receiptSource, o *desk.Command) error {
 	l.draw("waiting for " + l.site)
 	for {
-		r, err := centre.Receipt(ctx)
-		switch isStored := len(l.steps) > 0; {
+		r, err := receipts.Receipt(ctx)
+		switch isPending := len(l.steps) > 0; {
 		case err != nil:
-			return stillWaits(o, l.site, isStored, err)
-		case r.State == downlink.Stored && !isStored:
+			return stillWaits(o, l.site, isPending, err)
+		case r.State == downlink.Pending && !isPending:
 			l.print(&r)
-			l.draw("waiting for " + cmp.Or(o.Device, "a device"))
-		case slices.Contains([]downlink.State{downlink.Taken, downlink.Sent, downlink.Expired, downlink.Refused}, r.State):
-			if !isStored && r.Client != "" {
-				l.awaitStored(ctx, centre)
-			}
+			l.draw("waiting for " + cmp.Or(o.Device, "the device"))
+		case r.State.IsFinal():
 			l.print(&r)
 			return failureOf(&r)
 		}
 	}
 }
 
-func (l *receiptLine) awaitStored(ctx context.Context, centre desk.Centre) {
-	ctx, cancel := context.WithTimeout(ctx, storedLag)
-	defer cancel()
-	for r, err := centre.Receipt(ctx); err == nil; r, err = centre.Receipt(ctx) {
-		if r.State == downlink.Stored {
-			l.print(&r)
-			return
-		}
-	}
-}
-
-// failureOf returns the error for an order that has expired or was refused, or nil.
+// failureOf returns the error for a final state, or nil if the command was delivered.
 func failureOf(r *downlink.Receipt) error {
-	what, isFailure := map[downlink.State]string{downlink.Expired: "has expired", downlink.Refused: "is refused"}[r.State]
-	if !isFailure {
-		return nil
+	switch reason := printable(r.Reason); r.State {
+	case downlink.Expired:
+		return &exitError{fmt.Errorf("the command has expired: %s", reason), "", exitRefused}
+	case downlink.Rejected:
+		return &exitError{fmt.Errorf("the command is rejected: %s", reason), "", exitRefused}
+	case downlink.Unknown:
+		return &exitError{fmt.Errorf("it is unknown whether the command has arrived: %s", reason), "it may have been carried out, so check that before you send it again", exitUnknown}
 	}
-	return &exitError{fmt.Errorf("the order %s: %s", what, printable(r.Reason)), "", exitRefused}
+	return nil
 }
 
-// stillWaits returns the error for an order without a result. cause has ended the wait.
-func stillWaits(o *desk.Order, site string, isStored bool, cause error) error {
-	err := fmt.Errorf("no receipt yet: the order stays at the centre until %s fetches it", site)
-	if isStored {
-		err = fmt.Errorf("not taken yet: the order stays at %s for devices that have subscribed to it", site)
+// stillWaits returns the error for a command without a result. cause has ended the wait.
+func stillWaits(o *desk.Command, site string, isPending bool, cause error) error {
+	err := fmt.Errorf("no receipt yet: the command stays in Kafka until %s fetches it", site)
+	if isPending {
+		err = fmt.Errorf("not delivered yet: the command is pending at %s", site)
 	}
 	if !errors.Is(cause, context.Canceled) && !errors.Is(cause, context.DeadlineExceeded) {
-		err = fmt.Errorf("the order is at the centre, but its receipts can't be read: %w", cause)
+		err = fmt.Errorf("the command is in Kafka, but its receipts can't be read: %w", cause)
 	}
-	end := "it has no expiry"
-	if o.Expiry > 0 {
-		end = "it expires " + human.Age(o.Expiry) + " after it was sent"
+	end := "it expires " + human.Age(cmp.Or(o.Expiry, downlink.DefaultExpiry)) + " after it was sent"
+	if o.Retain && o.Expiry == 0 {
+		end = "it is retained, and doesn't expire"
 	}
-	return &exitError{err, fmt.Sprintf("don't send it again; %s, and its id in receipts is %s", end, o.ID), exitWaiting}
+	return &exitError{err, fmt.Sprintf("it may still arrive, so a second one could be carried out too; %s, and its id in receipts is %s", end, o.ID), exitWaiting}
 }
 
-// printSent prints that the centre has the order.
-func (l *receiptLine) printSent(o *desk.Order) error {
+// printSent prints that Kafka has the command.
+func (l *receiptLine) printSent(o *desk.Command) error {
 	if l.json {
 		return json.NewEncoder(l.w).Encode(map[string]string{"id": o.ID, "site": l.site, "topic": o.Topic})
 	}
-	return writeLine(l.w, "at the centre for %s, with the id %s", l.site, o.ID)
+	return writeLine(l.w, "in Kafka for %s, with the id %s", l.site, o.ID)
 }
 
 func (l *receiptLine) print(r *downlink.Receipt) {
@@ -260,13 +272,19 @@ func (l *receiptLine) end() {
 	}
 }
 
-// describeReceipt returns a text like "taken by press-7 14:02:12". The time is by the site's clock. It has a date if that is not today.
+// describeReceipt returns a text like "delivered to press-7 14:02:12". The time is by the site's clock. It has a date if that is not today.
 func describeReceipt(r *downlink.Receipt, now time.Time) string {
-	step := map[downlink.State]string{downlink.Stored: "at", downlink.Taken: "taken by", downlink.Sent: "sent with QoS 0 to",
-		downlink.Expired: "expired at", downlink.Refused: "refused by"}[r.State]
+	step := fmt.Sprintf("%s at %s", r.State, r.Site)
+	if r.Client != "" {
+		verb := map[downlink.State]string{downlink.Delivered: "delivered to", downlink.Rejected: "rejected by"}[r.State]
+		step = cmp.Or(verb, "sent to") + " " + r.Client
+	}
+	if r.User != "" {
+		step += " (user " + r.User + ")"
+	}
 	at, layout := r.Time.In(now.Location()), time.TimeOnly
 	if at.Format(time.DateOnly) != now.Format(time.DateOnly) {
 		layout = time.DateTime
 	}
-	return fmt.Sprintf("%s %s %s", step, printable(cmp.Or(r.Client, r.Site)), at.Format(layout))
+	return printable(step) + " " + at.Format(layout)
 }

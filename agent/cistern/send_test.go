@@ -15,7 +15,6 @@ import (
 
 	"cistern/agent/desk"
 	"cistern/bridge/downlink"
-	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/await"
 )
 
@@ -29,13 +28,9 @@ func expectRun(t *testing.T, stdin string, exit int, output string, args ...stri
 	}
 }
 
-// Sections with a new centre of each kind.
+// kafkaCentre returns the section for a new upstream.
 func kafkaCentre(t *testing.T) string {
 	return fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", startCentre(t))
-}
-
-func mqttCentre(t *testing.T) string {
-	return fmt.Sprintf("[uplink.mqtt]\nurl = 'mqtt://%s'\nprefix = 'plant-7/'\n", mosquittotest.Start(t, "").Address)
 }
 
 // startWithDownlink runs the gateway of a site plant-7. more is added to its configuration, and has the centre.
@@ -67,25 +62,29 @@ func TestSend(t *testing.T) {
 	defer press.Disconnect(0)
 	await.Value(t, press.Subscribe("press-7/set", 1, func(_ paho.Client, m paho.Message) { got <- string(m.Payload()) }).Done(), "the subscription")
 
-	send(0, `^at the centre for plant-7, with the id \w{16}\n$`, "press-7/set", "1", "--wait", "0")
-	send(0, `(?m)^taken by press-7 [-\d: ]+\n\z`, "press-7/set", "-", "--device", "press-7")
-	send(0, `(?m)^{"id":"\w+","site":"plant-7","topic":"press-7/set","state":"sent","client":"press-7",.*}\n\z`, "press-7/set", "3", "--qos", "0", "--json")
+	send(0, `^in Kafka for plant-7, with the id \w{16}\n$`, "press-7/set", "1", "--wait", "0")
+	send(0, `^pending at plant-7 [-\d: ]+\ndelivered to press-7 [-\d: ]+\n\z`, "press-7/set", "-", "--device", "press-7")
+	send(exitUnknown, `(?m)^{"id":"\w+","site":"plant-7","topic":"press-7/set","state":"unknown","client":"press-7",.*}\ncistern: it is unknown .*QoS 0`, "press-7/set", "3", "--qos", "0", "--json")
 	for _, want := range []string{"1", "from stdin", "3"} {
 		if payload := await.Value(t, got, "order %s", want); payload != want {
 			t.Errorf("the device got %q, want %q", payload, want)
 		}
 	}
-	send(exitRefused, `^note: allow .*\nrefused by plant-7 .*\ncistern: the order is refused: its topic matches no filter`, "door/open", "")
-	send(exitFailed, `no topic "cistern.orders.plant" for the orders of site "plant"\nhint: check --site`, "a/set", "", "--site", "plant")
+	send(exitRefused, `^note: allow .*\nrejected at plant-7 .*\ncistern: the command is rejected: its topic matches no filter`, "door/open", "")
+	send(exitFailed, `no topic "cistern.orders.plant" for the commands of site "plant"\nhint: check --site`, "a/set", "", "--site", "plant")
+	send(exitUsage, `the site has no name\nhint: name it with --site`, "a/set", "", "--site", "default")
+	expectRun(t, "", exitUsage, `the site has no name`, "send", "--brokers", "127.0.0.1:1", "a/set", "")
+	broker := filepath.Join(t.TempDir(), "broker.toml")
+	await.NoError(t, os.WriteFile(broker, []byte("[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'"), 0o644))
+	expectRun(t, "", exitUsage, `commands need Kafka as the upstream`, "send", "--config", broker, "--site", "plant-7", "a/set", "")
 	send(exitUsage, `"a/#" is not a topic`, "a/#", "")
 	send(exitUsage, `--expiry is 0s`, "a/set", "", "--expiry", "0")
 	await.NoError(t, s.end(os.Interrupt))
-	send(exitWaiting, `^cistern: no receipt yet: the order stays at the centre until plant-7 fetches it\nhint: .* expires 1h0m after`, "a/set", "", "--wait", "1ms", "--expiry", "1h")
+	send(exitWaiting, `^cistern: no receipt yet: the command stays in Kafka until plant-7 fetches it\nhint: .* expires 1h0m after`, "a/set", "", "--wait", "1ms", "--expiry", "1h")
 }
 
 // receipts is a centre that has these receipts, and then no more.
 type receipts struct {
-	desk.Centre
 	all []downlink.Receipt
 }
 
@@ -99,50 +98,32 @@ func (c *receipts) Receipt(context.Context) (r downlink.Receipt, err error) {
 
 func TestReceiptLine(t *testing.T) {
 	at := time.Date(2020, 1, 2, 14, 2, 11, 0, time.Local)
-	stored := downlink.Receipt{Site: "plant-7", State: downlink.Stored, Time: at}
-	taken := downlink.Receipt{Site: "plant-7", State: downlink.Taken, Client: "press-7", Time: at.Add(time.Second)}
+	pending := downlink.Receipt{Site: "plant-7", State: downlink.Pending, Time: at}
+	delivered := downlink.Receipt{Site: "plant-7", State: downlink.Delivered, Client: "press-7", User: "presses", Time: at.Add(time.Second)}
 	expired := downlink.Receipt{Site: "plant-7", State: downlink.Expired, Time: at}
-	const both = "at plant-7 14:02:11 · taken by press-7 14:02:12"
+	unknown := downlink.Receipt{Site: "plant-7", State: downlink.Unknown, Time: at}
+	declined := downlink.Receipt{Site: "plant-7", State: downlink.Rejected, Client: "press-7", Time: at}
+	const first, last = "pending at plant-7 14:02:11", "delivered to press-7 (user presses) 14:02:12"
 	for name, test := range map[string]struct {
 		all  []downlink.Receipt
 		line string
 		exit int
 	}{
-		"repeated":  {[]downlink.Receipt{stored, stored, {State: "of a later version"}, taken}, both, exitOK},
-		"overtaken": {[]downlink.Receipt{taken, taken, stored}, both, exitOK},
-		"lost":      {[]downlink.Receipt{taken}, "taken by press-7 14:02:12", exitOK},
-		"expired":   {[]downlink.Receipt{stored, expired}, "at plant-7 14:02:11 · expired at plant-7 14:02:11", exitRefused},
-		"waiting":   {[]downlink.Receipt{stored}, "at plant-7 14:02:11", exitWaiting},
+		"repeated": {[]downlink.Receipt{pending, pending, {State: "of a later version"}, delivered}, first + " · " + last, exitOK},
+		"expired":  {[]downlink.Receipt{pending, expired}, first + " · expired at plant-7 14:02:11", exitRefused},
+		"unknown":  {[]downlink.Receipt{unknown}, "unknown at plant-7 14:02:11", exitUnknown},
+		"declined": {[]downlink.Receipt{declined}, "rejected by press-7 14:02:11", exitRefused},
+		"waiting":  {[]downlink.Receipt{pending}, first, exitWaiting},
 	} {
 		var b strings.Builder
 		l := &receiptLine{w: &b, site: "plant-7", isTerminal: true}
-		exit := printError(new(strings.Builder), l.follow(t.Context(), &receipts{all: test.all}, new(desk.Order)))
+		exit := printError(new(strings.Builder), l.follow(t.Context(), &receipts{all: test.all}, new(desk.Command)))
 		l.end()
 		if got := strings.ReplaceAll(b.String(), "2020-01-02 ", ""); exit != test.exit || !strings.HasSuffix(got, "\r"+test.line+"\x1b[K\n") {
 			t.Errorf("%s: got exit code %d and %q", name, exit, got)
 		}
 	}
-	if got := describeReceipt(&taken, at); got != "taken by press-7 14:02:12" {
+	if got := describeReceipt(&delivered, at); got != last {
 		t.Errorf("today: got %q", got)
 	}
-}
-
-func TestSendToBroker(t *testing.T) {
-	t.Parallel()
-	s := newScript(t)
-	file := startWithDownlink(t, s, mqttCentre(t))
-	address := regexp.MustCompile(`"address": "(127[^"]+)"`).FindStringSubmatch(s.stdout)[1]
-	press := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + address).SetClientID("press-7").SetAutoReconnect(false))
-	await.Value(t, press.Connect().Done(), "the connection")
-	defer press.Disconnect(0)
-	await.Value(t, press.Subscribe("press-7/set", 1, func(paho.Client, paho.Message) {}).Done(), "the subscription")
-
-	text, err := os.ReadFile(file)
-	await.NoError(t, err)
-	other := filepath.Join(t.TempDir(), "plant-9.toml")
-	await.NoError(t, os.WriteFile(other, []byte(strings.ReplaceAll(string(text), "plant-7", "plant-9")), 0o644))
-	expectRun(t, "", 0, `(?m)^taken by press-7 `, "send", "--config", file, "press-7/set", "1")
-	expectRun(t, "", 0, `(?m)^sent with QoS 0 to press-7 `, "send", "--config", other, "--site", "plant-7", "press-7/set", "2", "--qos", "0")
-	expectRun(t, "", exitRefused, `the order is refused: its topic matches no filter`, "send", "--config", file, "door/open", "")
-	expectRun(t, "", exitFailed, `no site has subscribed to "cistern.orders.plant-9/#" at the broker\nhint: check --site`, "send", "--config", other, "a/set", "")
 }

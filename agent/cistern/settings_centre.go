@@ -16,7 +16,6 @@ import (
 	"cistern/agent/settings"
 	"cistern/bridge/downlink"
 	"cistern/gossip/human"
-	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/gossip/sitekey"
 )
@@ -59,16 +58,16 @@ func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *setting
 	if err != nil {
 		return err
 	}
+	centre, err := openSender(&cfg)
+	if err != nil {
+		return err
+	}
+	defer centre.Close()
 	sealed, err := seal(c.Context(), &gateway.remote, &cfg, o)
 	if err != nil {
 		return err
 	}
-	centre, err := desk.Open(&cfg)
-	if err != nil {
-		return usageError("", "%w", err)
-	}
-	defer centre.Close()
-	order := &desk.Order{ID: desk.NewID(), Topic: downlink.RequestPrefix + settings.OrderTopic, Payload: sealed, QoS: 1}
+	order := &desk.Command{ID: desk.NewID(), Topic: downlink.RequestPrefix + settings.OrderTopic, Payload: sealed, QoS: 1}
 	if err := give(c.Context(), centre, order, t.desk.wait > 0); err != nil {
 		return err
 	}
@@ -80,14 +79,11 @@ func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *setting
 }
 
 func whereResultIs(cfg *config.Config) string {
-	if cfg.Uplink.Centre() == config.CentreMQTT { // `cistern fleet` reads only Kafka
-		return "the site's reports have the result: its topics with " + metadata.StatusStream + " at the broker"
-	}
 	return "`cistern fleet --site " + cfg.Gateway.Site + "` shows the result"
 }
 
 // awaitAnswer prints the site's answer to the order.
-func (t *throughCentre) awaitAnswer(c *cobra.Command, centre desk.Centre, cfg *config.Config) error {
+func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *desk.Sender, cfg *config.Config) error {
 	site := cfg.Gateway.Site
 	ctx, cancel := context.WithTimeout(c.Context(), t.desk.wait)
 	defer cancel()

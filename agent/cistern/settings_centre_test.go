@@ -62,7 +62,7 @@ func TestSettingsThroughCentreAreKept(t *testing.T) {
 	}, "both changes to be confirmed")
 	s.awaitReport("kept")
 
-	s.set(exitRefused, `the order is refused: downlink.topic can't be changed through the centre`, "downlink.topic=other")
+	s.set(exitRefused, `the command is rejected: downlink.topic can't be changed through the centre`, "downlink.topic=other")
 	s.awaitReport("refused: downlink.topic")
 	s.set(exitUsage, "exclude each other", "log.level=warn", "--gateway", "10.0.0.1")
 	expectRun(t, "", exitUsage, "--site needs --through-centre", "config", "set", "log.level=warn", "--site", "plant-9")
@@ -75,15 +75,5 @@ func TestSettingsThatCutTheUplinkGoBack(t *testing.T) {
 	s := startRemoteSite(t, kafkaCentre(t))
 	s.set(exitOK, "", "uplink.kafka.brokers=[127.0.0.1:1]", "--within", "5s", "--wait", "0")
 	s.awaitReport("taken back: .*after 5s (no gateway read orders at the centre|.* did not run it)") // the latter on a busy machine
-	expectRun(t, "", exitRefused, "refused by plant-7", "send", "door/open", "", "--config", s.file)
-}
-
-func TestSettingsThroughBroker(t *testing.T) {
-	t.Parallel()
-	s := startRemoteSite(t, mqttCentre(t))
-	s.set(exitRefused, `the order is refused: downlink.topic can't be changed through the centre`, "downlink.topic=other")
-	s.set(exitOK, `plant-7: .*revision \d+`, "log.level=debug")
-	await.True(t, func() bool {
-		return s.cistern(succeeds, []string{"config", "show"}) == nil && strings.Contains(s.stdout, "level = 'debug'")
-	}, "the change to be confirmed")
+	expectRun(t, "", exitRefused, "rejected at plant-7", "send", "door/open", "", "--config", s.file)
 }

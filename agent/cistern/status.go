@@ -157,7 +157,7 @@ func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View,
 		t.add("source", sourceLine(&s, d.Gateway.Name))
 	}
 	if d.Downlink != nil {
-		t.add("orders", ordersLine(d.Downlink))
+		t.add("commands", commandsLine(d.Downlink))
 	}
 	if s := d.Settings; s != nil && s.Revision > 0 {
 		t.add("settings", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))
@@ -254,12 +254,9 @@ func mqttLine(m *status.MQTT) string {
 		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Confirmed), human.Count(m.Refused))
 }
 
-func ordersLine(s *downlink.Status) string {
-	line := fmt.Sprintf("%s stored, %s refused, %s expired; %s waiting for devices",
-		human.Count(s.Stored), human.Count(s.Refused), human.Count(s.Expired), human.Count(s.Waiting))
-	if s.Withheld > 0 {
-		line += fmt.Sprintf("; %s too late for a device here", human.Count(s.Withheld))
-	}
+func commandsLine(s *downlink.Status) string {
+	line := fmt.Sprintf("%s pending; %s delivered, %s expired, %s rejected, %s unknown",
+		human.Count(s.Pending), human.Count(s.Delivered), human.Count(s.Expired), human.Count(s.Rejected), human.Count(s.Unknown))
 	switch {
 	case s.IsReading:
 		line += "; this gateway reads them"

@@ -82,6 +82,9 @@ func (c *Clock) IsTrusted() bool {
 	return state == Synced || state == Kept
 }
 
+// IsSynced reports whether a time service has confirmed the wall clock.
+func (c *Clock) IsSynced() bool { return c.state.Load() == Synced }
+
 // Mark appends the clock mark of a record to dst, if the wall clock can't be trusted. The mark has the name of the boot
 // and the time since then. That is computed from the last check, since a system call for each record would be slow.
 func (c *Clock) Mark(dst []byte, now time.Time) []byte {

@@ -131,7 +131,6 @@ func (d *document) validateBridge(c *Config) {
 	d.require(m.URL != "", path, "set url", "has no effect without a broker")
 	d.require(m.ClientID != "", path, "set client_id in [uplink.mqtt], to the same value on all gateways of a site", "needs a client id")
 	d.require(len(m.Topics.Outbound()) > 0, path, "read the broker with [[mqtt.source]]", `has no rule whose direction is "out" or "both"`)
-	d.require(c.Downlink.Topic == "", "downlink.topic", `add a rule with direction = "in" to topics in [uplink.mqtt] instead`, "can't be used with a bridge")
 	for _, r := range m.Rules() {
 		d.require(m.Prefix == "" || packet.ValidFilter(r.RemoteFilter()), table+".prefix", "end it with /", "is %q, which gives the invalid filter %q", m.Prefix, r.RemoteFilter())
 	}

@@ -34,6 +34,8 @@ type Config struct {
 	stamps  map[string]string // size and time of the files, by key; see namedFile.isStamped
 	from    origin
 	ignored []string // see Ignored
+
+	downlinkError error // see DownlinkError
 }
 
 // origin has the names of the files of a configuration; "" for none.
@@ -125,7 +127,7 @@ func (c *Config) Stream(name string) (metadata.StreamConfig, bool) {
 // gateway: otherwise all such sites would share one partition at the centre.
 func (c *Config) FirstTarget(s *metadata.StreamConfig) int64 {
 	name := c.Gateway.Site
-	if name == Default().Gateway.Site {
+	if !c.HasSiteName() {
 		name = c.Gateway.Name
 	}
 	return metadata.FirstTarget(name, s.Partitions)

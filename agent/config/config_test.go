@@ -272,14 +272,20 @@ func TestErrors(t *testing.T) {
 }
 
 func TestDownlinkErrors(t *testing.T) {
-	const centre = "[uplink.kafka]\nbrokers = ['kafka:9092']\n"
+	const named, kafka = "[gateway]\nsite = 'plant-7'\n", "[uplink.kafka]\nbrokers = ['kafka:9092']\n"
+	const centre, down = named + kafka, "[downlink]\ntopic = 'commands.{site}'\n"
 	checkErrors(t, map[string]wrong{
-		"no centre":  {"[downlink]\ntopic = 'o'\nallow = ['#']", `f:2:1: downlink.topic: needs a centre`},
-		"no topic":   {centre + "[downlink]\nallow = ['#']", `downlink.allow: has no effect without the topic`},
-		"bad topic":  {centre + "[downlink]\ntopic = 'o/{site}'", `"o/default" is no name of a Kafka topic`},
-		"bad filter": {centre + "[downlink]\ntopic = 'o'\nallow = ['a#']", `"a#" is not a topic filter`},
-		"partitions": {centre + "[downlink]\ntopic = 'o'\n[[stream]]\nname = 'cistern-orders'\npartitions = 2", `have one partition`},
-		"route":      {"[[stream]]\nname = 'cistern-orders'\n[[mqtt.route]]\nfilter = '#'\nstream = 'cistern-orders'", `only [downlink] writes to this stream`},
+		"no upstream":        {named + down, `f:4:1: downlink.topic: needs a Kafka cluster`},
+		"MQTT upstream":      {named + "[uplink.mqtt]\nurl = 'mqtt://h'\n" + down, `needs Kafka as the upstream`},
+		"no site name":       {kafka + down, `gateway.site: is "default", like that of every site without a name`},
+		"receipts' topic":    {centre + "[downlink]\ntopic = 'cistern-receipts.{site}'", `named like the topics of reports or of delivery receipts`},
+		"no topic":           {centre + "[downlink]\nallow = ['#']", `downlink.allow: has no effect without the Kafka topic`},
+		"bad topic":          {centre + "[downlink]\ntopic = 'o/{site}'", `"o/plant-7" is no name of a Kafka topic`},
+		"stream of commands": {centre + down + "[[stream]]\nname = 'commands.plant-9'", `"commands.plant-9", which is named like those of commands`},
+		"stream of receipts": {kafka + "[[stream]]\nname = 'cistern-receipts.plant-9'", `named like those of delivery receipts`},
+		"bad filter":         {centre + "[downlink]\ntopic = 'o'\nallow = ['a#']", `"a#" is not a topic filter`},
+		"partitions":         {centre + "[downlink]\ntopic = 'o'\n[[stream]]\nname = 'cistern-orders'\npartitions = 2", `have one partition`},
+		"route":              {"[[stream]]\nname = 'cistern-orders'\n[[mqtt.route]]\nfilter = '#'\nstream = 'cistern-orders'", `only [downlink] writes to this stream`},
 	})
 }
 

@@ -115,3 +115,16 @@ func TestSettingsErrors(t *testing.T) {
 		}
 	}
 }
+
+// An earlier version has accepted commands through an MQTT upstream. A gateway with such a site config must still start.
+func TestStoredDownlinkWithMQTTUpstream(t *testing.T) {
+	c, err := loadWith(t, "", "[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\n[downlink]\ntopic = 'orders/{site}'\nallow = ['+/set']")
+	await.NoError(t, err)
+	if c.Downlink.Topic != "" || c.Downlink.Allows("press/set") {
+		t.Errorf("the downlink is in effect: %+v", c.Downlink)
+	}
+	const want = "the site's settings: downlink.topic: needs Kafka as the upstream"
+	if err := c.DownlinkError(); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got the error %v, want %s", err, want)
+	}
+}

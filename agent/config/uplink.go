@@ -1,11 +1,14 @@
 package config
 
 import (
+	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"time"
 
 	"cistern/bridge/certs"
+	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
@@ -137,19 +140,50 @@ type CentralMQTT struct {
 	TLS              certs.Client    `toml:"tls"`    // Enabled is set from the URL
 }
 
-// Downlink configures the orders that the site reads at the centre of its Uplink.
+// Downlink configures the commands that the site reads from the Kafka cluster of its Uplink.
 type Downlink struct {
-	Topic string   `toml:"topic"` // at the centre, see TopicOf; "" for no downlink
-	Allow []string `toml:"allow"` // filters of the MQTT topics that orders may have
+	Topic string   `toml:"topic"` // upstream, see TopicOf; "" for no downlink
+	Allow []string `toml:"allow"` // filters of the MQTT topics that commands may have
 }
 
-// TopicOf returns the topic at the centre with the orders for a site.
+// DefaultCommandTopic is the usual value of Downlink.Topic.
+const DefaultCommandTopic = "cistern.orders.{site}"
+
+// TopicOf returns the Kafka topic with the commands for a site.
 func (d *Downlink) TopicOf(site string) string { return strings.ReplaceAll(d.Topic, "{site}", site) }
 
-// Allows reports whether orders may have an MQTT topic.
+// IsShared reports whether several sites may read the same Kafka topic.
+func (d *Downlink) IsShared() bool { return !strings.Contains(d.Topic, "{site}") }
+
+// Allows reports whether commands may have an MQTT topic.
 func (d *Downlink) Allows(topic string) bool {
 	return slices.ContainsFunc(d.Allow, func(filter string) bool { return packet.Match(filter, topic) })
 }
+
+// DownlinkError returns why the [downlink] of the site's stored config is ignored, or nil. An earlier version has accepted it with
+// an MQTT upstream. The gateways have to start all the same, or else nobody could change that config.
+func (c *Config) DownlinkError() error { return c.downlinkError }
+
+// CheckStreamTopic returns an error if a stream would be drained to a Kafka topic with the commands or the delivery receipts of any
+// site. Whoever may write to the stream could then send commands, or forge receipts.
+func (c *Config) CheckStreamTopic(stream string) error {
+	if c.Uplink.Centre() != CentreKafka || stream == metadata.ReceiptsStream {
+		return nil
+	}
+	topic := kafkasink.TopicName(c.Uplink.Kafka.Topic, c.Gateway.Site, stream)
+	if strings.Contains(topic, metadata.ReceiptsStream) {
+		return fmt.Errorf("would be drained to the Kafka topic %q, which is named like those of delivery receipts", topic)
+	}
+	for _, template := range []string{c.Downlink.Topic, DefaultCommandTopic} {
+		if isMatch, _ := path.Match(strings.ReplaceAll(template, "{site}", "?*"), topic); isMatch {
+			return fmt.Errorf("would be drained to the Kafka topic %q, which is named like those of commands (%q)", topic, template)
+		}
+	}
+	return nil
+}
+
+// HasSiteName reports whether the site has a name of its own.
+func (c *Config) HasSiteName() bool { return c.Gateway.Site != Default().Gateway.Site }
 
 // LoadKafka reads the sections [uplink.kafka] and [uplink.proxy] of a configuration. Errors in other sections are ignored.
 // So the file of a gateway can be used on a machine that lacks the files and addresses in them.
@@ -158,9 +192,9 @@ func LoadKafka(file string) (Uplink, error) {
 	return c.Uplink, err
 }
 
-// LoadCentre is LoadKafka for a sender of orders. It reads [uplink] with a centre of any kind, [downlink] and the site's name.
+// LoadCentre is LoadKafka for a sender of commands. It also reads the rest of [uplink] and [downlink]. The site may lack a name.
 func LoadCentre(file string) (Config, error) {
-	return loadSections([]string{file, DefaultOverlay(file)}, CentreNone, "uplink", "downlink", "gateway.site")
+	return loadSections([]string{file, DefaultOverlay(file)}, CentreNone, "uplink", "downlink")
 }
 
 // loadSections reads files, and ignores the errors in keys without one of the prefixes. It requires a centre: of a kind, or any for CentreNone.

@@ -72,32 +72,17 @@ func TestRelativePathsOfUplinks(t *testing.T) {
 
 func TestUplinkErrors(t *testing.T) {
 	checkErrors(t, map[string]wrong{
-		"moved":             {"[uplink.kafka]\nbytes_per_second = 5000", `f:2:1: uplink.kafka.bytes_per_second: unknown key (it belongs in [uplink])`},
-		"tiny rate":         {"[uplink]\nbytes_per_second = 20", `f:2:1: uplink.bytes_per_second: is 20; allowed are 0, 128B to 1TiB`},
-		"schedule word":     {"[uplink]\nschedule = ['2am']", `f:2:1: uplink.schedule: "2am" is not a time window, such as "02:00-05:00"`},
-		"empty span":        {"[uplink]\nschedule = ['02:00-02:00']", `"00:00-24:00" is the whole day`},
-		"schedule kind":     {"[uplink]\nschedule = '02:00-05:00'", `must be an array`},
-		"unknown lane":      {"[uplink.weights]\nnormla = 1", `f:2:1: uplink.weights.normla: unknown key (did you mean "normal"?)`},
-		"two ways":          {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:5:1: uplink.mqtt.url: a gateway can have only one uplink`},
-		"the other one":     {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:2:1: uplink.kafka.brokers: a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.mqtt.url`},
-		"mqtt url":          {"[uplink.mqtt]\nurl = 'tcp://h:1'", `f:2:1: uplink.mqtt.url: is "tcp://h:1"; must look like "mqtt://host:1883"`},
-		"mqtt secret":       {"[uplink.mqtt]\nurl = 'mqtt://u:p@h:1'", `secrets don't belong`},
-		"mqtt prefix":       {"[uplink.mqtt]\nprefix = 'a/#'", `f:2:1: uplink.mqtt.prefix: is "a/#"`},
-		"orders, no prefix": {orders("", "orders/{site}"), `records go to the topics "#": a device could publish orders`},
-		"orders in prefix":  {orders("p7/", "p7/orders"), `a device could publish orders`},
-		"prefix in orders":  {orders("orders/p9/up/", "orders/{site}"), `a device could publish orders`},
-		"prefix of a level": {orders("o", "orders/{site}"), `a device could publish orders`},
-		"orders end with /": {orders("p7/", "orders/"), `or end with /`},
-		"mqtt space":        {"[uplink.mqtt]\nspace = '+'", `f:2:1: uplink.mqtt.space: is "+"`},
-		"mqtt user":         {"[uplink.mqtt]\npassword_file = 'p'", `needs a user as well`},
-		"mqtt password":     {"[uplink.mqtt]\npassword = 'p'", `name that with password_file`},
-		"transaction":       {"[uplink.kafka]\nmode = 'transaction'", `f:2:1: uplink.kafka.mode: "transaction" was removed (write mode = "sequence"`},
-		"proxy kind":        {"[uplink.proxy]\nurl = 'ftp://h'", `must look like "http://host:3128" or "socks5://host:1080"`},
-		"proxy password":    {"[uplink.proxy]\nurl = 'http://u:p@h'", `secrets don't belong in the configuration`},
-		"no token":          {"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\nuser = 'u'\npassword_file = 'p'", `either token_file or token_url`},
-		"token with PLAIN":  {"[uplink.kafka.sasl]\nmechanism = 'PLAIN'\ntoken_file = 't'", `need mechanism = "OAUTHBEARER"`},
-		"extension":         {"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\ntoken_file = 't'\nextensions = ['a']", `must look like "logicalCluster=`},
-		"nats":              {"[uplink.nats]\nurls = ['nats://h']", `uplink.nats: was removed (a nats-server takes records over MQTT: write [uplink.mqtt]`},
+		"moved":         {"[uplink.kafka]\nbytes_per_second = 5000", `f:2:1: uplink.kafka.bytes_per_second: unknown key (it belongs in [uplink])`},
+		"tiny rate":     {"[uplink]\nbytes_per_second = 20", `f:2:1: uplink.bytes_per_second: is 20; allowed are 0, 128B to 1TiB`},
+		"schedule word": {"[uplink]\nschedule = ['2am']", `f:2:1: uplink.schedule: "2am" is not a time window, such as "02:00-05:00"`},
+		"empty span":    {"[uplink]\nschedule = ['02:00-02:00']", `"00:00-24:00" is the whole day`},
+		"schedule kind": {"[uplink]\nschedule = '02:00-05:00'", `must be an array`},
+		"unknown lane":  {"[uplink.weights]\nnormla = 1", `f:2:1: uplink.weights.normla: unknown key (did you mean "normal"?)`},
+		"two ways":      {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:5:1: uplink.mqtt.url: a gateway can have only one uplink`},
+		"the other one": {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:2:1: uplink.kafka.brokers: a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.mqtt.url`},
+		"mqtt url":      {"[uplink.mqtt]\nurl = 'tcp://h:1'", `f:2:1: uplink.mqtt.url: is "tcp://h:1"; must look like "mqtt://host:1883"`},
+		"mqtt secret":   {"[uplink.mqtt]\nurl = 'mqtt://u:p@h:1'", `secrets don't belong`},
+		"mqtt prefix":   {"[uplink.mqtt]\nprefix = 'a/#'", `f:2:1: uplink.mqtt.prefix: is "a/#"`},
 	})
 }
 
@@ -128,20 +113,18 @@ func TestLoadKafka(t *testing.T) {
 	}
 }
 
-func orders(prefix, topic string) string {
-	return "[uplink.mqtt]\nurl = 'mqtt://h'\nprefix = '" + prefix + "'\n[downlink]\ntopic = '" + topic + "'"
-}
-
 func TestHostedErrors(t *testing.T) {
 	const (
 		fixed  = "[uplink.kafka]\nbrokers = ['a:1']\ntopic = 'telemetry'\n"
+		named  = "[gateway]\nsite = 'plant-7'\n"
 		alarms = "[[stream]]\nname = 'alarms'\n"
 		iam    = "[uplink.kafka.sasl]\nmechanism = 'AWS_MSK_IAM'\n"
 	)
 	checkErrors(t, map[string]wrong{
 		"two streams":         {fixed + alarms, `f:3:1: uplink.kafka.topic: is "telemetry", which is one topic for 2 streams: alarms, mqtt (use topic = "telemetry.{stream}"`},
 		"unknown placeholder": {strings.Replace(fixed, "telemetry", "{sight}.{stream}", 1), `f:3:1: uplink.kafka.topic: is "{sight}.{stream}", which has an unknown placeholder (allowed are {site} and {stream})`},
-		"topic of commands":   {fixed + "[downlink]\ntopic = 'telemetry'", `which is the topic of reports, commands or their receipts`},
+		"topic of commands":   {fixed + named + "[downlink]\ntopic = 'telemetry'", `the stream "mqtt" would be drained to the Kafka topic "telemetry", which is named like those of commands`},
+		"topic of reports":    {strings.Replace(fixed, "telemetry", "cistern.status", 1), `which is the topic of reports`},
 		"no credentials":      {iam, `credentials_file is missing`},
 		"IAM with a user":     {iam + "credentials_file = 'c'\nuser = 'u'", `have no effect with AWS_MSK_IAM`},
 		"credentials, PLAIN":  {"[uplink.kafka.sasl]\nmechanism = 'PLAIN'\ncredentials_file = 'c'", `needs mechanism = "AWS_MSK_IAM"`},
@@ -150,7 +133,7 @@ func TestHostedErrors(t *testing.T) {
 	for _, text := range []string{
 		fixed + alarms + "drain = false",
 		fixed + alarms + "[[mqtt.route]]\nfilter = '#'\nstream = 'alarms'",
-		fixed + "[downlink]\ntopic = 'commands'",
+		fixed + named + "[downlink]\ntopic = 'commands'",
 	} {
 		if c, err := Parse("f", []byte(text)); err != nil || len(c.DrainedStreams()) != 1 {
 			t.Errorf("%q: got the streams %q, %v; want one", text, c.DrainedStreams(), err)

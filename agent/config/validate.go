@@ -16,6 +16,7 @@ import (
 	"cistern/agent/operator"
 	"cistern/bridge/admission"
 	"cistern/bridge/certs"
+	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt"
@@ -320,30 +321,48 @@ func (d *document) validateFixedTopic(c *Config) {
 	}
 	d.require(len(streams) <= 1, path, hint, "is %q, which is one topic for %d streams: %s", template, len(streams), strings.Join(streams, ", "))
 	topic := strings.ReplaceAll(template, "{site}", c.Gateway.Site)
-	others := []string{metadata.StatusStream, metadata.ReceiptsStream, c.Downlink.TopicOf(c.Gateway.Site)}
-	d.require(topic == "" || !slices.Contains(others, topic), path, "choose another name", "is %q, which is the topic of reports, commands or their receipts", template)
+	d.require(topic != metadata.StatusStream, path, "choose another name", "is %q, which is the topic of reports", template)
 }
 
 // validateDownlink also declares the streams of the downlink. The operator may declare them, to change their retention or lane.
 func (d *document) validateDownlink(c *Config) {
-	const example = `for example topic = "cistern.orders.{site}"`
+	const example = `for example topic = "` + DefaultCommandTopic + `"`
 	down := &c.Downlink
 	for _, filter := range down.Allow {
 		d.validateFilter("downlink.allow", filter)
 	}
+	for _, stream := range c.DrainedStreams() {
+		err := c.CheckStreamTopic(stream)
+		d.require(err == nil, "uplink.kafka.topic", "rename the stream or one of the topics", "the stream %q %v", stream, err)
+	}
 	if down.Topic == "" {
-		d.require(len(down.Allow) == 0, "downlink.allow", example, "has no effect without the topic at the centre")
+		d.require(len(down.Allow) == 0, "downlink.allow", example, "has no effect without the Kafka topic")
 		return
 	}
-	switch topic := down.TopicOf(c.Gateway.Site); c.Uplink.Centre() {
+	switch c.Uplink.Centre() {
 	case CentreNone:
-		d.fail("downlink.topic", "set the centre in [uplink.kafka] or [uplink.mqtt]", "needs a centre to read from")
+		d.fail("downlink.topic", "set brokers in [uplink.kafka]", "needs a Kafka cluster to read from")
 	case CentreKafka:
-		err := metadata.ValidateStreamName(topic)
-		d.require(err == nil, "downlink.topic", example, "%q is no name of a Kafka topic: %s", topic, err)
+		for _, topic := range []string{down.TopicOf(c.Gateway.Site), kafkasink.TopicName(c.Uplink.Kafka.Topic, c.Gateway.Site, metadata.ReceiptsStream)} {
+			if err := metadata.ValidateStreamName(topic); err != nil {
+				d.fail("downlink.topic", example+", and a site name of letters, digits, - and _", "%q is no name of a Kafka topic: %s", topic, err)
+				break
+			}
+		}
+		topic := down.TopicOf(c.Gateway.Site)
+		isTaken := topic == metadata.StatusStream || strings.Contains(topic, metadata.ReceiptsStream)
+		d.require(!isTaken, "downlink.topic", example, "is %q, which is named like the topics of reports or of delivery receipts", down.Topic)
 	case CentreMQTT:
-		d.validateOrdersAtBroker(c)
+		const problem = "needs Kafka as the upstream, since an MQTT broker can't keep commands safely"
+		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/bridges.md`
+		if d.settings != "" && d.at["downlink.topic"].file == d.settings {
+			c.Downlink, c.downlinkError = Downlink{}, &Error{File: settingsName, Key: "downlink.topic", Problem: problem, Hint: hint}
+			return
+		}
+		d.fail("downlink.topic", hint, problem)
 	}
+	d.require(c.HasSiteName(), "gateway.site", `give the site a name that no other one has, such as site = "plant-7" in [gateway]`,
+		"is %q, like that of every site without a name; with [downlink], all of them would get the same commands", c.Gateway.Site)
 	for _, name := range []string{metadata.OrdersStream, metadata.ReceiptsStream} {
 		i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == name })
 		if i < 0 {
@@ -353,27 +372,6 @@ func (d *document) validateDownlink(c *Config) {
 		d.require(s.Partitions == 1, fmt.Sprintf("stream[%d].partitions", i), "", "is %d; the streams of [downlink] have one partition", s.Partitions)
 		s.SiteOnly, s.Acks = name == metadata.OrdersStream, metadata.AcksAll
 	}
-}
-
-// validateOrdersAtBroker checks that the drain can't publish among the orders of any site. Devices choose the topics behind its prefix.
-func (d *document) validateOrdersAtBroker(c *Config) {
-	const example = `for example topic = "orders/{site}" in [downlink], and prefix = "plant-7/" in [uplink.mqtt]`
-	topic, m := c.Downlink.TopicOf(c.Gateway.Site), &c.Uplink.MQTT
-	if !packet.ValidTopic(topic) || topic[0] == '$' || strings.HasSuffix(topic, "/") {
-		d.fail("downlink.topic", example, "is %q; the topic must not contain + or #, begin with $, or end with /", topic)
-		return
-	}
-	prefix := strings.ReplaceAll(m.Prefix, " ", cmp.Or(m.Space, " "))
-	drained := prefix[:strings.LastIndex(prefix, "/")+1] + "#"
-	levels, ofRecords := strings.Split(c.Downlink.Topic, "/"), strings.Split(drained, "/")
-	for i := range min(len(levels), len(ofRecords)) {
-		parts := strings.Split(levels[i], "{site}")
-		if len(parts) > 1 && strings.HasPrefix(ofRecords[i], parts[0]) && strings.HasSuffix(ofRecords[i], parts[len(parts)-1]) {
-			levels[i] = "+" // some site may have that name
-		}
-	}
-	d.require(!packet.Overlap(drained, strings.Join(levels, "/")+"/#"), "downlink.topic", example,
-		"is %q, and the site's records go to the topics %q: a device could publish orders", c.Downlink.Topic, drained)
 }
 
 func (d *document) validateProxy(p *Proxy) {

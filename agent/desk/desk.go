@@ -1,18 +1,16 @@
-// Package desk is the sender's end of package downlink: it gives one order to the centre, and reads its receipts there. Begin with
-// [Centre]. Each kind of centre has a file.
+// Package desk is the sender's end of package downlink: it produces one command to Kafka, and reads its delivery receipts there.
+// Begin with [Sender].
 //
-// # Decisions and their price
+// # Decisions and their costs
 //
-//   - All orders for a site go to one partition, since the site keeps the order only within a partition. Orders may overtake each
-//     other once, when the topic gets more partitions.
-//   - The desk creates no topic. A site creates its own, so a missing one usually means a misspelt site.
-//   - Receipts are found by reading those of all sites, from the moment before the order is sent. That needs no consumer group.
-//   - An MQTT broker has to support MQTT 5, since an order has its id in a user property.
-//   - At an MQTT broker the expiry counts by the desk's clock. The broker would delete an expired message without a receipt.
+//   - All commands for a site go to one partition, since the site keeps the order only within a partition. Commands may overtake
+//     each other once, when the topic gets more partitions.
+//   - The sender creates no topic. A site creates its own, so a missing one usually means a misspelled site.
+//   - Receipts are found by reading the site's topic of receipts, from the moment before the command is sent. That needs no
+//     consumer group.
 package desk
 
 import (
-	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -20,51 +18,36 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent/config"
 	"cistern/bridge/downlink"
 	"cistern/bridge/mqtt/message"
 	"cistern/segstore/batch"
 )
 
-// Centre is the centre of one site. It is for one goroutine.
-type Centre interface {
-	// Watch makes Receipt return the receipts of an order. Call it before Send.
-	Watch(ctx context.Context, id string) error
-	// Send returns when the centre has stored the order. After an error it has not, unless the error is ErrUnclear.
-	Send(ctx context.Context, o *Order) error
-	// Receipt waits for the next receipt of the watched order, also through faults that may pass. Receipts may repeat, and
-	// come in any order. If ctx ends during a fault, the error is that fault.
-	Receipt(ctx context.Context) (downlink.Receipt, error)
-	Close()
-}
+// ErrUnclear means that Kafka may have stored a command, or not.
+var ErrUnclear = errors.New("the command may be in Kafka, which has not acknowledged it")
 
-// ErrUnclear means that the centre may have stored an order, or not.
-var ErrUnclear = errors.New("the centre may have the order, but has not confirmed it")
+// Errors of Open.
+var (
+	ErrNoSite   = errors.New("the site has no name")
+	ErrNotKafka = errors.New("commands need Kafka as the upstream, and this configuration has [uplink.mqtt]")
+)
 
-// Open returns the centre of c.Uplink, for the site c.Gateway.Site. It does not connect yet.
-func Open(c *config.Config) (Centre, error) {
-	if c.Uplink.Centre() == config.CentreMQTT {
-		return openMQTT(c)
-	}
-	return openKafka(c)
-}
-
-// Order is an MQTT message for a site.
-type Order struct {
+// Command is an MQTT message for a device of a site.
+type Command struct {
 	ID      string // for its receipts; see NewID
 	Topic   string
 	Payload []byte
 	QoS     int
 	Retain  bool
-	Expiry  time.Duration // whole seconds; 0: never
-	Device  string        // the client id whose receipt counts; "": any
+	Expiry  time.Duration // whole seconds; 0 for downlink.DefaultExpiry, or for none if it is retained
+	Device  string        // the client id of its addressee; "" for a client that is subscribed to exactly its topic
 }
 
-// NewID returns an id that no other order has.
+// NewID returns an id that no other command has.
 func NewID() string { return strings.ToLower(rand.Text()[:16]) }
 
-// record returns the order as downlink.Order describes it.
-func (o *Order) record(site string) *batch.Record {
+// record returns the command as downlink.Command describes it.
+func (o *Command) record(site string) *batch.Record {
 	r := &batch.Record{Timestamp: time.Now().UnixMilli(), Key: []byte(o.Topic), Value: o.Payload}
 	add := func(isSet bool, name, value string) {
 		if isSet {

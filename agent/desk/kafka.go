@@ -20,39 +20,44 @@ import (
 	"cistern/segstore/batch"
 )
 
-// usualTopic is the topic of orders if the desk's configuration has no [downlink].
-const usualTopic = "cistern.orders.{site}"
-
 // patience is the time for which a request is repeated. Elections of leaders are shorter.
 const patience = 15 * time.Second
 
-// kafkaCentre is a Kafka cluster.
-type kafkaCentre struct {
-	config           kafka.Config
-	client           *kafka.Client
-	site             string
-	orders, receipts string // topics
+// Sender sends commands to one site. It is for one goroutine.
+type Sender struct {
+	config             kafka.Config
+	client             *kafka.Client
+	site               string
+	commands, receipts string // topics
 
-	id         string                 // of the watched order
+	id         string                 // of the watched command
 	partitions []kafka.TopicPartition // of receipts; none if they have to be requested
 	next       map[int32]int64        // offsets in them; a partition without one is read from its start
 	found      []downlink.Receipt     // not returned yet
 }
 
-func openKafka(c *config.Config) (Centre, error) {
+// Open returns a Sender for the site c.Gateway.Site, through c.Uplink. It does not connect yet. The error may be ErrNotKafka or ErrNoSite.
+func Open(c *config.Config) (*Sender, error) {
+	switch {
+	case c.Uplink.Centre() != config.CentreKafka:
+		return nil, ErrNotKafka
+	case !c.HasSiteName():
+		return nil, ErrNoSite
+	}
 	client, err := centre.KafkaClient(&c.Uplink, "desk")
 	if err != nil {
 		return nil, err
 	}
-	site, down := c.Gateway.Site, config.Downlink{Topic: cmp.Or(c.Downlink.Topic, usualTopic)}
-	return &kafkaCentre{config: client, client: kafka.New(client), site: site, orders: down.TopicOf(site),
+	site, down := c.Gateway.Site, config.Downlink{Topic: cmp.Or(c.Downlink.Topic, config.DefaultCommandTopic)}
+	return &Sender{config: client, client: kafka.New(client), site: site, commands: down.TopicOf(site),
 		receipts: kafkasink.TopicName(c.Uplink.Kafka.Topic, site, metadata.ReceiptsStream), next: map[int32]int64{}}, nil
 }
 
-func (k *kafkaCentre) Close() { k.client.Close() }
+// Close closes its connections.
+func (k *Sender) Close() { k.client.Close() }
 
 // partitionsOf returns the partitions of a topic.
-func (k *kafkaCentre) partitionsOf(ctx context.Context, name string) ([]kafka.TopicPartition, error) {
+func (k *Sender) partitionsOf(ctx context.Context, name string) ([]kafka.TopicPartition, error) {
 	cluster, err := k.client.Metadata(ctx, name)
 	if err != nil {
 		return nil, err
@@ -79,7 +84,8 @@ func repeat(ctx context.Context, mayPass func(error) bool, f func() error) error
 	}
 }
 
-func (k *kafkaCentre) Watch(ctx context.Context, id string) error {
+// Watch makes Receipt return the receipts of a command. Call it before Send.
+func (k *Sender) Watch(ctx context.Context, id string) error {
 	k.id, k.found = id, nil
 	err := repeat(ctx, isTransient, func() error {
 		partitions, err := k.partitionsOf(ctx, k.receipts)
@@ -90,25 +96,26 @@ func (k *kafkaCentre) Watch(ctx context.Context, id string) error {
 			return nil
 		}
 		if err == nil {
-			err = k.poll(ctx) // a missing right to read must show before the order is sent
+			err = k.poll(ctx) // a missing right to read must show before the command is sent
 		}
 		return err
 	})
 	return k.explain(err, "Read", k.receipts)
 }
 
-func (k *kafkaCentre) Send(ctx context.Context, o *Order) error {
-	b := kafka.Batch{Topic: k.orders}
+// Send returns when Kafka has stored the command. After an error it has not, unless the error is ErrUnclear.
+func (k *Sender) Send(ctx context.Context, o *Command) error {
+	b := kafka.Batch{Topic: k.commands}
 	var partitions []kafka.TopicPartition
 	var producer batch.Producer
 	err := repeat(ctx, isTransient, func() (err error) {
-		if partitions, err = k.partitionsOf(ctx, k.orders); err == nil {
+		if partitions, err = k.partitionsOf(ctx, k.commands); err == nil {
 			producer, err = k.newProducer(ctx)
 		}
 		return err
 	})
 	if err != nil {
-		return k.explain(err, "Write", k.orders)
+		return k.explain(err, "Write", k.commands)
 	}
 	b.Partition = metadata.PartitionFor([]byte(k.site), int32(len(partitions)))
 	builder := batch.NewBuilder(metadata.CodecNone) // some clusters accept no codec
@@ -123,7 +130,7 @@ func (k *kafkaCentre) Send(ctx context.Context, o *Order) error {
 
 // newProducer returns a producer id, by which the centre recognises a repeated batch. It is batch.NoProducer if the centre has
 // none for this user.
-func (k *kafkaCentre) newProducer(ctx context.Context) (p batch.Producer, err error) {
+func (k *Sender) newProducer(ctx context.Context) (p batch.Producer, err error) {
 	p.ID, p.Epoch, err = k.client.InitProducerID(ctx)
 	if isRejected := kafka.Code(err) != "" && !kerr.IsRetriable(err); isRejected || errors.Is(err, kafka.ErrTooOld) {
 		return batch.NoProducer, nil
@@ -132,7 +139,7 @@ func (k *kafkaCentre) newProducer(ctx context.Context) (p batch.Producer, err er
 }
 
 // produce sends a batch. One that may be stored is sent again only if it has a producer id.
-func (k *kafkaCentre) produce(ctx context.Context, b kafka.Batch, hasProducer bool) error {
+func (k *Sender) produce(ctx context.Context, b kafka.Batch, hasProducer bool) error {
 	mayBeStored := false
 	mayPass := func(err error) bool {
 		return (hasProducer || !mayBeStored) && (kafka.Code(err) == "" || isTransient(err))
@@ -159,7 +166,9 @@ func (k *kafkaCentre) produce(ctx context.Context, b kafka.Batch, hasProducer bo
 	return k.explain(err, "Write", b.Topic)
 }
 
-func (k *kafkaCentre) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
+// Receipt waits for the next receipt of the watched command, also through faults that may pass. Receipts may repeat. If ctx ends
+// during a fault, the error is that fault.
+func (k *Sender) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
 	pause := retry.Backoff{Min: 20 * time.Millisecond, Max: 500 * time.Millisecond}
 	var fault error
 	for len(k.found) == 0 {
@@ -179,7 +188,7 @@ func (k *kafkaCentre) Receipt(ctx context.Context) (r downlink.Receipt, err erro
 }
 
 // poll reads all partitions of the receipts to their ends.
-func (k *kafkaCentre) poll(ctx context.Context) (err error) {
+func (k *Sender) poll(ctx context.Context) (err error) {
 	if len(k.partitions) == 0 {
 		if k.partitions, err = k.partitionsOf(ctx, k.receipts); err != nil {
 			return err
@@ -194,7 +203,7 @@ func (k *kafkaCentre) poll(ctx context.Context) (err error) {
 	return nil
 }
 
-func (k *kafkaCentre) readPartition(ctx context.Context, leader, partition int32) (err error) {
+func (k *Sender) readPartition(ctx context.Context, leader, partition int32) (err error) {
 	next, isKnown := k.next[partition]
 	if !isKnown {
 		if next, err = k.client.Offset(ctx, leader, k.receipts, partition, kafka.Earliest); err != nil {
@@ -218,8 +227,8 @@ func (k *kafkaCentre) readPartition(ctx context.Context, leader, partition int32
 	}
 }
 
-// readBatches keeps the receipts of the watched order. It returns the offset behind the last complete batch, or 0.
-func (k *kafkaCentre) readBatches(rest []byte) (next int64) {
+// readBatches keeps the receipts of the watched command. It returns the offset behind the last complete batch, or 0.
+func (k *Sender) readBatches(rest []byte) (next int64) {
 	for {
 		h, encoded, after, err := batch.Cut(rest)
 		if err != nil {
@@ -238,11 +247,11 @@ func (k *kafkaCentre) readBatches(rest []byte) (next int64) {
 }
 
 // explain returns err as a *fleet.Error, or nil for nil. operation is the right on the topic that was needed.
-func (k *kafkaCentre) explain(err error, operation, topic string) error {
+func (k *Sender) explain(err error, operation, topic string) error {
 	user, principal := k.config.Principal()
 	switch {
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
-		return &fleet.Error{Err: fmt.Errorf("the centre has no topic %q for the orders of site %q", topic, k.site),
+		return &fleet.Error{Err: fmt.Errorf("the Kafka cluster has no topic %q for the commands of site %q", topic, k.site),
 			Cure: "check --site, and topic in [downlink]; a site with [downlink] creates the topic when it first reaches the centre"}
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		return &fleet.Error{Err: fmt.Errorf("%s lacks the right %s on topic %q at the centre", user, operation, topic),

@@ -27,7 +27,7 @@ import (
 )
 
 type fakeKafka struct {
-	*kafkaCentre
+	*Sender
 	t       *testing.T
 	cluster *kfake.Cluster
 	other   *kgo.Client
@@ -47,13 +47,13 @@ func newKafka(t *testing.T, opts ...kfake.Opt) *fakeKafka {
 	other, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.ConsumeTopics("orders"), kgo.FetchMaxWait(10*time.Millisecond))
 	await.NoError(t, err)
 	t.Cleanup(other.Close)
-	return &fakeKafka{centre.(*kafkaCentre), t, cluster, other}
+	return &fakeKafka{centre, t, cluster, other}
 }
 
 // stored sends a last order, and returns those before it.
 func (k *fakeKafka) stored() (all []*kgo.Record) {
 	ctx := await.Context(k.t)
-	await.NoError(k.t, k.Send(ctx, &Order{Topic: "last"}))
+	await.NoError(k.t, k.Send(ctx, &Command{Topic: "last"}))
 	for len(all) == 0 || string(all[len(all)-1].Key) != "last" {
 		all = append(all, k.other.PollFetches(ctx).Records()...)
 		await.NoError(k.t, ctx.Err())
@@ -93,7 +93,7 @@ func (k *fakeKafka) loseAnswer() {
 func TestOrdersOfASiteShareAPartition(t *testing.T) {
 	k := newKafka(t)
 	for i := range 10 {
-		await.NoError(t, k.Send(await.Context(t), &Order{ID: "id", Topic: fmt.Sprint("press-", i), QoS: 2, Retain: true, Expiry: time.Minute, Device: "d"}))
+		await.NoError(t, k.Send(await.Context(t), &Command{ID: "id", Topic: fmt.Sprint("press-", i), QoS: 2, Retain: true, Expiry: time.Minute, Device: "d"}))
 	}
 	all := k.stored()
 	if len(all) != 10 || slices.ContainsFunc(all, func(r *kgo.Record) bool { return r.Partition != all[0].Partition }) {
@@ -118,7 +118,7 @@ func TestLostAnswerRepeatsNoOrder(t *testing.T) {
 			})
 		}
 		k.loseAnswer()
-		if err := k.Send(await.Context(t), &Order{Topic: "door/open"}); !errors.Is(err, want) {
+		if err := k.Send(await.Context(t), &Command{Topic: "door/open"}); !errors.Is(err, want) {
 			t.Errorf("producer id %v: got %v, want %v", hasProducer, err, want)
 		}
 		if n := len(k.stored()); n != 1 {
@@ -147,13 +147,13 @@ func TestReceiptsAreFound(t *testing.T) {
 			t.Fatalf("got %+v, %v; want %s", r, err, want)
 		}
 	}
-	write("plant-7", "2", `{"state":"refused"}`)
-	write("plant-9", "1", `{"state":"refused"}`)
+	write("plant-7", "2", `{"state":"rejected"}`)
+	write("plant-9", "1", `{"state":"rejected"}`)
 	write("plant-7", "1", `no JSON`)
-	write("plant-7", "1", `{"state":"stored"}`)
-	write("plant-7", "1", `{"topic":"x","value":{"state":"taken"}}`)
-	expect(downlink.Stored)
-	expect(downlink.Taken)
+	write("plant-7", "1", `{"state":"pending"}`)
+	write("plant-7", "1", `{"topic":"x","value":{"state":"delivered"}}`)
+	expect(downlink.Pending)
+	expect(downlink.Delivered)
 
 	await.NoError(t, k.Watch(ctx, "2"))
 	write("plant-7", "2", `{"state":"expired"}`)
@@ -175,7 +175,7 @@ func TestSendToLimitedBrokers(t *testing.T) {
 	versions.SetMaxKeyVersion(kmsg.Fetch.Int16(), 4)
 	k := newKafka(t, kfake.MaxVersions(versions), kfake.SeedTopics(1, "plant-7.cistern-receipts"))
 	await.NoError(t, k.Watch(await.Context(t), "1"))
-	await.NoError(t, k.Send(await.Context(t), &Order{Topic: strings.Repeat("compressible/", 100)}))
+	await.NoError(t, k.Send(await.Context(t), &Command{Topic: strings.Repeat("compressible/", 100)}))
 	if all := k.stored(); len(all) != 1 || all[0].Attrs.CompressionType() != 0 {
 		t.Errorf("got %+v, want one uncompressed record", all)
 	}

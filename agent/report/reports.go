@@ -106,6 +106,9 @@ func (r *Reports) run(ctx context.Context) error {
 	return nil
 }
 
+// SendSoon makes the next report due. It does not block.
+func (r *Reports) SendSoon() { retry.Wake(r.wake) }
+
 // SkipLast leaves out the report before the stop. There is no time for it after a power failure.
 func (r *Reports) SkipLast() { r.isCut.Store(true) }
 

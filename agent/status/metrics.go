@@ -134,13 +134,13 @@ func (e *exposition) downlink(s *downlink.Status) {
 	if s == nil {
 		return
 	}
-	const orders, help = "cistern_orders_total", "Orders from the centre that the site has stored or refused, or that have expired. All its gateways have the same numbers."
-	e.Add(orders, help, s.Stored, "state", "stored")
-	e.Add(orders, help, s.Refused, "state", "refused")
-	e.Add(orders, help, s.Expired, "state", "expired")
-	e.Add("cistern_orders_waiting", "Orders whose senders wait for the receipt of a device.", s.Waiting)
-	e.Add("cistern_orders_withheld_total", "Deliveries that this gateway has left out, since the order had expired.", s.Withheld)
-	e.Add("cistern_orders_reading", "1 while this gateway reads the orders at the centre.", s.IsReading)
+	const finished, help = "cistern_commands_finished_total", "Commands from upstream that have reached a final state. All gateways of a site have the same numbers."
+	e.Add(finished, help, s.Delivered, "state", string(downlink.Delivered))
+	e.Add(finished, help, s.Expired, "state", string(downlink.Expired))
+	e.Add(finished, help, s.Rejected, "state", string(downlink.Rejected))
+	e.Add(finished, help, s.Unknown, "state", string(downlink.Unknown))
+	e.Add("cistern_commands_pending", "Commands that the site has stored, and whose addressee has not acknowledged them yet.", s.Pending)
+	e.Add("cistern_commands_reading", "1 while this gateway reads the commands from Kafka.", s.IsReading)
 }
 
 func (e *exposition) partition(p *Partition, labels []string) {

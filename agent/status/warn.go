@@ -71,20 +71,26 @@ func WarnOfSettings(h *Health, s *SettingsState) {
 
 // Times of the warnings about the downlink, in seconds.
 const (
-	ordersFailingMin = 20 // a change of leaders, here or at the centre, takes less
-	ordersRefusedFor = 3600
-	ordersGapFor     = 24 * 3600
+	commandsFailingAfter = 20 // a change of leaders, here or upstream, takes less
+	commandsFailedFor    = 3600
+	commandsMissingFor   = 24 * 3600
 )
 
-// WarnOfDownlink sets and clears the warnings about orders from the centre.
+// WarnOfDownlink sets and clears the warnings about commands from upstream.
 func WarnOfDownlink(h *Health, d *Document) {
 	s := cmp.Or(d.Downlink, new(downlink.Status))
-	refusal, gap := cmp.Or(s.LastRefusal, new(downlink.Event)), cmp.Or(s.LastGap, new(downlink.Event))
-	h.Update(OrdersNotRead, s.FailingSeconds >= ordersFailingMin && d.Uplink.State == drain.UplinkUp, "%s", s.Error)
-	h.Update(OrdersRefused, refusal.Text != "" && refusal.AgeSeconds < ordersRefusedFor, "%s so far; the last one, to %s", human.Plural(s.Refused, "order"), refusal.Text)
-	h.Update(OrdersMissing, gap.Text != "" && gap.AgeSeconds < ordersGapFor, "%s", gap.Text)
-	h.Update(OrdersAwaitTime, s.AwaitsTime, "the clock is %s, and the centre has not reported its time", d.Gateway.Clock)
-	h.Update(ReceiptsDropped, s.ReceiptsDropped > 0, "%s", human.Plural(s.ReceiptsDropped, "receipt"))
+	warnOfEvent := func(code Code, e *downlink.Event, seconds float64, prefix string) {
+		e = cmp.Or(e, new(downlink.Event))
+		h.Update(code, e.Text != "" && e.AgeSeconds < seconds, "%s%s", prefix, e.Text)
+	}
+	h.Update(CommandsNotRead, s.FailingSeconds >= commandsFailingAfter && d.Uplink.State == drain.UplinkUp, "%s", s.Error)
+	h.Update(CommandsStalled, s.StalledSeconds >= commandsFailingAfter, "%s", s.Stalled)
+	h.Update(CommandsAwaitTime, s.AwaitsTime, "the clock is %s, and neither Kafka nor another gateway has reported the time", d.Gateway.Clock)
+	h.Update(CommandsShared, s.HasNamesake, "a gateway that is not part of this site reads the commands for %q too", d.Gateway.Site)
+	warnOfEvent(CommandsMissing, s.LastGap, commandsMissingFor, "")
+	warnOfEvent(CommandsHeldBack, s.LastHeldBack, commandsMissingFor, "")
+	warnOfEvent(CommandsRejected, s.LastRejection, commandsFailedFor, human.Plural(s.Rejected, "command")+" so far; the last one, to ")
+	warnOfEvent(CommandsUndelivered, s.LastFailure, commandsFailedFor, fmt.Sprintf("%s expired and %s unknown so far; the last one, to ", human.Count(s.Expired), human.Count(s.Unknown)))
 }
 
 // WarnOfUpdate sets and clears the warnings about the last update.

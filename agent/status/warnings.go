@@ -211,16 +211,22 @@ var (
 		"Correct the file, which is read again within seconds. Until then the last valid ACL, certificate or password stays in use.")
 	CertificateExpires = define(mqtt.CertificateExpires, Warn, "a listener's certificate expires soon",
 		"Replace the files by the new certificate and its key. New connections use it at once, and open ones stay.")
-	OrdersNotRead = define("ORDERS_NOT_READ", Warn, "orders from the centre are not read",
-		"Correct the reason that is named. Until then the orders wait at the centre, as long as it keeps them.")
-	OrdersAwaitTime = define("ORDERS_AWAIT_TIME", Warn, "orders wait, since the time is not known",
-		"An order with an expiry might be late, so it waits with all orders behind it. Bring the uplink back, or set the clock: `sudo timedatectl set-ntp true`.")
-	OrdersMissing = define("ORDERS_MISSING", Warn, "orders from the centre may be missing",
-		"Send again the orders that have no receipt. The warning ends after a day.")
-	OrdersRefused = define("ORDERS_REFUSED", Warn, "orders from the centre are refused",
-		"Correct the sender, or allow in [downlink]; the warning ends after an hour. To see the orders with the reasons: `cistern tail --stream cistern-orders --from beginning`.")
-	ReceiptsDropped = define("RECEIPTS_DROPPED", Warn, "receipts for orders were dropped",
-		"The site took no records for too long, so senders may get no receipt for orders that devices have taken. The warning ends with a restart.")
+	CommandsNotRead = define("COMMANDS_NOT_READ", Warn, "commands are not read from Kafka",
+		"Correct the reason that is named. Until then the commands wait in Kafka, and may expire.")
+	CommandsStalled = define("COMMANDS_STALLED", Warn, "commands or their receipts are held up",
+		"Commands need a majority of the gateways, and receipts need room on disk. Correct the other warnings about these; until then commands may expire.")
+	CommandsAwaitTime = define("COMMANDS_AWAIT_TIME", Warn, "commands wait, since the time is not known",
+		"They may have expired, so no device gets them. Bring the uplink back, or set the clock: `sudo timedatectl set-ntp true`.")
+	CommandsShared = define("COMMANDS_SHARED", Warn, "another site has the same name, and gets the same commands",
+		"Give each site its own name with site in [gateway], or join the gateways into one site. `cistern fleet` lists them; the warning ends after an hour.")
+	CommandsMissing = define("COMMANDS_MISSING", Warn, "commands may be missing",
+		"Check the devices of commands that have no final receipt, and send these again if they are still needed. The warning ends after a day.")
+	CommandsHeldBack = define("COMMANDS_HELD_BACK", Warn, "commands are held back, since they may not be new",
+		"That is expected at a new site, and after a disk was replaced or restored. Check the devices, and send again what is still needed; the warning ends after a day.")
+	CommandsRejected = define("COMMANDS_REJECTED", Warn, "commands are rejected",
+		"Correct the sender, the device's subscription, or allow in [downlink]: see docs/commands.md. The warning ends after an hour.")
+	CommandsUndelivered = define("COMMANDS_UNDELIVERED", Warn, "commands have expired, or were not acknowledged",
+		"Check the device and the uplink. A command in the state unknown may have been carried out; the warning ends after an hour.")
 	SourceDown = define("SOURCE_DOWN", Warn, "nothing is read from an external MQTT broker",
 		"Check [[mqtt.source]] or the bridge, and the broker. It keeps messages for this gateway up to its own limits.")
 	SourceLoop = define("SOURCE_LOOP", Warn, "records may come back from an external MQTT broker",

@@ -1,38 +1,66 @@
-// Package downlink brings orders from the centre to the devices of a site, and receipts back. Begin with [Downlink].
+// Package downlink brings commands from upstream to the devices of a site, and delivery receipts back. Begin with [Downlink].
+// docs/commands.md describes it for users.
 //
-//	centre ─▶ Source ─▶ Inbox ─▶ orders stream ─▶ subscribers at any gateway
-//	                                   │                      │ PUBACK
-//	                                   ▼                      ▼
-//	                                ledger ◀──────────▶ receipts stream ─▶ drain ─▶ centre
+//	Kafka ─▶ Source ─▶ Inbox ─▶ commands stream ─▶ gate ─▶ addressee, at any gateway
+//	                                   │            ▲ │ notes: claimed, acknowledged, ...
+//	                                   ▼     entries│ ▼
+//	                                ledger ◀──────▶ table
+//	                                   │
+//	                                   ▼
+//	                            receipts stream ─▶ drain ─▶ Kafka
 //
-// An order is an MQTT message. On site it is an ordinary record of metadata.OrdersStream, so sessions, retained messages and
-// access rules hold for it. A receipt is an ordinary record of metadata.ReceiptsStream.
+// # Stored once
 //
-// # Once
+// A command is a record of metadata.OrdersStream, so sessions, retained messages and the ACL apply to it. The record has its
+// [Origin] in a header, so the position upstream is stored in the same commit. A reader finds it at the end of the stream, and
+// appends only if the stream still ends there: see batch.Conditional. It does not matter which gateway reads, or whether two do.
 //
-// Each record of the orders stream has its [Origin] in a header. So the position at the centre is stored with the order, in one
-// commit. A reader finds it at the end of the stream, and appends only if the stream still ends there: see batch.Conditional.
-// It does not matter which gateway reads, or whether two do.
-//
-// An order that is refused or has expired becomes a record too, with a key that begins with $ and the reason as its value.
+// A command that is rejected on arrival becomes a record too, with a key that begins with $ and the reason as its value.
 // Subscribers never get such a record.
 //
-// # The ledger
+// # One state
 //
-// One gateway keeps the ledger: the leader of its table. It follows both streams, and writes the receipts that no delivery
-// causes: stored, refused, expired. The table has the orders that wait for a delivery, and a checkpoint. The checkpoint has the
-// positions at the centre as well, since retention deletes the orders that had them.
+// The table has an entry for each command, with its [State]. Only the ledger writes entries; it runs on the table's leader. A
+// final state never changes, and its receipt is written after it is committed. The gateways tell the ledger what happens to a
+// command by notes in the same table.
 //
-// # Decisions and their price
+// "Expired" and "rejected" promise that the addressee has not got the command and never will. That holds without clocks or
+// leases, because both sides write before they read, and the table's log orders the writes:
 //
-//   - The gateway that drains the receipts reads the orders. The site already moves that task to a gateway with a working
+//	gateway                                     ledger
+//	1  writes a claim                           1  marks the entry as withdrawn
+//	2  sees the claim in its table              2  sees the mark in its table
+//	3  sends unless the entry is withdrawn      3  the state is unknown if there is a claim
+//
+// Whichever write comes second, its writer sees the other one. A gateway that has claimed a command and not sent it deletes the
+// claim. If it dies instead, the claim stays, and nobody can know.
+//
+// # Order
+//
+// Local messages on a command's topic are in other partitions. The command has their high watermarks, a message.Barrier, and a
+// subscriber's gate merges the two by it: see gate.go. No clock is involved.
+//
+// # Time
+//
+// Expiry needs the time. Each gateway uses the best [TimeSource] of the site: see clock.go.
+//
+// # Decisions and their costs
+//
+//   - The gateway that drains the receipts reads the commands. The site already moves that task to a gateway with a working
 //     uplink. So only gateways with a replica of that stream read.
-//   - Receipts are written before the checkpoint, so a crash may repeat some. A receipt for a delivery is lost if its gateway
-//     fails in the moment after the PUBACK. Usually the device then gets the order again, and confirms it again.
-//   - An order with an expiry waits while the time is not known, and so do the orders behind it. A door that opens hours late
-//     is worse. At the centre it is refused after five minutes; on site it waits until it has certainly expired. So a site
-//     that never learns the time gets only orders without an expiry.
-//   - Orders don't pin flash. They share segments with all other records, so one order for a dead device would keep megabytes.
-//     An order that retention deletes gets the receipt "expired".
-//   - The site has one queue of orders. A slow device does not delay the others, since each session has its own position.
+//   - A claim is a commit, so a site without a majority delivers no commands, not even stored ones. Otherwise the other side of
+//     a network partition could report them as expired. A single command costs nine small commits; a burst shares them.
+//   - Commands stay out of their topic's own stream. That would order them for free, but drain them back upstream, stop them
+//     when the backlog has filled the disk, and let other traffic delete them.
+//   - A command that waits for the time or for its claim holds up newer messages on its topic for stallTime. Then these go
+//     first, and the command is rejected. If the table can't record that, stored messages wait up to maxStallTime, and then
+//     go first all the same: local control must not depend on the downlink.
+//   - A command without an addressee is rejected after some seconds, and not kept for a later subscriber. That is what MQTT does
+//     with a message, and a misspelled topic is noticed at once. A device that may be offline needs a session.
+//   - All clients with the addressee's client id get a command, whatever their user, so that no user can keep it from the device.
+//     Only the id's owner makes it delivered. A device whose id another user took first therefore has the state unknown.
+//   - Observers get their copy without waiting for an addressee, and leave no note. So a receipt says nothing about them.
+//   - The store keeps the records of pending commands, up to Config.PinBytes. They are small beside the segments that they are in,
+//     so this relies on repacking.
+//   - A receipt may be written twice if the ledger fails right after it. It is the same both times.
 package downlink

@@ -8,72 +8,124 @@ import (
 	"time"
 
 	"cistern/bridge/admission"
+	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
+	"cistern/segstore"
 	"cistern/segstore/replica"
 	"cistern/segstore/table"
 )
 
 var (
-	ordersPartition   = metadata.PartitionID{Stream: metadata.OrdersStream}
+	commandsPartition = metadata.PartitionID{Stream: metadata.OrdersStream}
 	receiptsPartition = metadata.PartitionID{Stream: metadata.ReceiptsStream}
 )
 
-// TableName is the name of Config.Table.
-const TableName = "downlink"
-
 // Config of a Downlink.
 type Config struct {
-	Site   string                  // its name
-	Allows func(topic string) bool // reports whether orders may have an MQTT topic
+	Site    string                  // its name
+	Gateway string                  // the name of this one; "" for a standalone gateway
+	Allows  func(topic string) bool // reports whether commands may have an MQTT topic
 
-	Source Source // nil if no orders are read; those on site still get their receipts
+	Source Source // nil if no commands are read; those on site are still delivered
+	// IsShared means that other sites read the same topic upstream, so that each command has to name its site.
+	IsShared bool
 	// MayRead reports whether it is this gateway's turn to read, and its uplink may be used.
 	MayRead func() bool
 
-	Logs    func(metadata.PartitionID) (fanout.Log, error)
-	Leader  interface{ Deliver([]*replica.Append) } // appends orders
-	Records table.Records                           // appends receipts
-	Table   *table.Table                            // of the ledger
+	Store *segstore.Store // this gateway's replicas
+	Logs  func(metadata.PartitionID) (fanout.Log, error)
+	// Partitions returns the partitions in which local messages on a topic may be, the likeliest first.
+	Partitions func(topic string) []metadata.PartitionID
+	Leader     interface{ Deliver([]*replica.Append) } // appends commands
+	Records    table.Records                           // appends receipts
+	Table      *table.Table                            // see TableName
 
-	// Now returns the time by which orders expire. If isKnown is false, it is that of a wall clock that may be wrong.
-	Now func() (now time.Time, isKnown bool)
+	// PinBytes is how many bytes of commands may follow a pending one before the store is free to delete it.
+	PinBytes int64
+
+	// Now returns the time as this gateway knows it by itself. It must not block.
+	Now func() (time.Time, TimeSource)
+	// AskTime asks the upstream for its time, which Now then has soon. It must not block, and may be nil.
+	AskTime func()
 	// ClockMark appends the header cistern.clock of a receipt: see message.Form.
 	ClockMark func(dst []byte, now time.Time) []byte
 
-	// Answer carries out an order whose topic begins with RequestPrefix. It has to check who sent it: Allows does not apply. The
-	// answer is JSON, and goes into the receipt. After a crash it may be called again for the same order. While it runs, other
-	// receipts wait. If it is nil, such orders are refused.
+	// Answer carries out a command whose topic begins with RequestPrefix. It has to check who sent it: Allows does not apply. The
+	// answer is JSON, and goes into the receipt. After a crash it may be called again for the same command. If it is nil, such
+	// commands are rejected.
 	Answer func(ctx context.Context, topic string, payload []byte) (answer []byte, err error)
 
 	Logger *slog.Logger
 }
 
-// Downlink is the downlink at one gateway. It implements mqtt.Orders.
+// Subscribers finds the addressees of commands. *mqtt.Server implements it.
+type Subscribers interface {
+	IsAwaitedHere(*mqtt.PendingCommand) bool
+	FindSessions(context.Context) (func(*mqtt.PendingCommand) bool, error)
+}
+
+// Downlink is the downlink at one gateway. It implements mqtt.Commands.
 type Downlink struct {
 	c          Config
-	deliveries deliveries
+	started    time.Time
+	index      index
+	claims     *claims
+	clock      clock
+	stalls     stalls
+	ledgerWork chan struct{} // has a value when the ledger has to take a step
 	limiter    *admission.LogLimiter
-	timeWaited time.Duration // see Inbox.awaitTime
+	timeWaited time.Duration // see Inbox.AwaitTime
 
 	mu           sync.Mutex
 	isReading    bool
 	err          error     // why it does not read, although it is this gateway's turn
 	failingSince time.Time // zero without err
-	timeWantedAt time.Time // when an order last had to wait for the time
-	withheld     int64
+	timeWantedAt time.Time // when a command last had to wait for the time
+	namesakeAt   time.Time // see Inbox.NoteNamesake
 }
 
-// New returns a Downlink. Read, KeepLedger and WriteReceipts have to run.
+// New returns a Downlink, and pins the pending commands in the store. Run and Read have to run.
 func New(c Config) *Downlink {
-	return &Downlink{c: c, limiter: admission.NewLogLimiter(c.Logger), deliveries: deliveries{added: make(chan struct{}, 1)}}
+	d := &Downlink{c: c, started: time.Now(), claims: newClaims(), ledgerWork: make(chan struct{}, 1), limiter: admission.NewLogLimiter(c.Logger)}
+	d.index.topics, d.index.byTopic = map[int64]string{}, map[string][]*entry{}
+	d.clock.work, d.stalls.all = make(chan struct{}, 1), map[string]stalledWrite{}
+	d.followCheckpoint()
+	return d
 }
+
+// Run tracks the deliveries of commands, and keeps the ledger when that is this gateway's turn. It returns nil when ctx has ended,
+// which should be after the subscribers have left.
+func (d *Downlink) Run(ctx context.Context, s Subscribers) error {
+	var running sync.WaitGroup
+	running.Go(func() { d.followTable(ctx) })
+	running.Go(func() { d.keepLedger(ctx, s) })
+	if d.c.Source != nil {
+		running.Go(func() {
+			for retry.Sleep(ctx, retry.UntilNext(pinInterval)) == nil {
+				d.pin()
+			}
+		})
+	}
+	if d.c.Source != nil && d.c.Gateway != "" {
+		running.Go(func() { d.shareTime(ctx) })
+	}
+	writing, stopWriting := context.WithCancel(context.WithoutCancel(ctx))
+	running.Go(func() { d.writeNotes(writing) })
+	d.noteAwaited(ctx, s)
+	stopWriting()
+	running.Wait()
+	return nil
+}
+
+// pinInterval is the time after which a new replica of the commands stream is pinned.
+const pinInterval = 5 * time.Second
 
 // checkInterval is how often the downlink checks Config.MayRead, and whether the time is known.
 const checkInterval = time.Second
 
-// Read reads orders whenever this gateway may, until ctx ends.
+// Read reads commands whenever this gateway may, until ctx ends.
 func (d *Downlink) Read(ctx context.Context) error {
 	if d.c.Source == nil {
 		<-ctx.Done()
@@ -103,19 +155,19 @@ func (d *Downlink) readTurn(ctx context.Context) {
 
 // Pauses between two attempts. Each attempt to read costs a new connection, so a lasting fault must not repeat it often.
 const (
-	pauseMin = 100 * time.Millisecond
-	pauseMax = time.Minute
+	minPause = 100 * time.Millisecond
+	maxPause = time.Minute
 )
 
 func (d *Downlink) readAgainAndAgain(ctx context.Context) {
-	pause := retry.Backoff{Min: pauseMin, Max: pauseMax}
+	pause := retry.Backoff{Min: minPause, Max: maxPause}
 	for {
 		began := time.Now()
 		isStoring, err := d.readOnce(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		if isStoring || time.Since(began) > pauseMax {
+		if isStoring || time.Since(began) > maxPause {
 			pause.Reset()
 		}
 		d.setReading(err)
@@ -125,7 +177,7 @@ func (d *Downlink) readAgainAndAgain(ctx context.Context) {
 	}
 }
 
-// readOnce reads until an error. isStoring means that the site has got orders meanwhile, or that the centre was not asked.
+// readOnce reads until an error. isStoring means that the site has got commands meanwhile, or that the upstream was not asked.
 func (d *Downlink) readOnce(ctx context.Context) (isStoring bool, err error) {
 	if err := d.c.Table.Create(ctx); err != nil {
 		return true, err
@@ -139,92 +191,19 @@ func (d *Downlink) readOnce(ctx context.Context) (isStoring bool, err error) {
 	return in.end > end || errors.Is(err, replica.ErrOffsetOutOfRange), err
 }
 
-// setReading notes that the source waits for orders, or has failed with err.
+// setReading notes that the source waits for commands, or has failed with err.
 func (d *Downlink) setReading(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
 	case err == nil && !d.isReading:
 		d.failingSince = time.Time{}
-		d.c.Logger.Info("downlink: this gateway reads the orders at the centre")
+		d.c.Logger.Info("downlink: this gateway reads the commands")
 	case err != nil && (d.err == nil || d.err.Error() != err.Error()):
-		d.c.Logger.Info("downlink: orders are not read, trying again", "error", err)
+		d.c.Logger.Info("downlink: commands are not read, trying again", "error", err)
 	}
 	if err != nil && d.failingSince.IsZero() {
 		d.failingSince = time.Now()
 	}
 	d.isReading, d.err = err == nil, err
-}
-
-// Now implements mqtt.Orders. Its callers have an order with an expiry.
-func (d *Downlink) Now() (time.Time, bool) {
-	now, isKnown := d.c.Now()
-	if !isKnown {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.timeWantedAt = time.Now()
-	}
-	return now, isKnown
-}
-
-// NoteExpired implements mqtt.Orders.
-func (d *Downlink) NoteExpired(client, topic string) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.withheld++
-	d.limiter.Warn("downlink: a device does not get an order that has expired", "client", client, "topic", quoted(topic))
-}
-
-// Status is the state of the downlink, as `cistern status --json` shows it.
-type Status struct {
-	// Of the site.
-	Counts
-	LastRefusal *Event `json:"last_refusal,omitempty"`
-	LastGap     *Event `json:"last_gap,omitempty"`
-
-	// Of this gateway.
-	IsReading       bool    `json:"reading"`
-	Error           string  `json:"error,omitempty"` // why it does not read, although it is its turn
-	FailingSeconds  float64 `json:"failing_seconds,omitempty"`
-	AwaitsTime      bool    `json:"awaits_time,omitempty"` // an order with an expiry waits, since the time is not known
-	Withheld        int64   `json:"withheld"`              // deliveries that were left out since the start, because the order had expired
-	ReceiptsDropped int64   `json:"receipts_dropped"`      // since the start, because the site took no records for too long
-}
-
-// Counts are numbers of orders, since the site has read its first one.
-type Counts struct {
-	Stored  int64 `json:"stored"`  // for devices
-	Refused int64 `json:"refused"` // by the site
-	Expired int64 `json:"expired"` // on arrival, or while they waited for a device and their senders for a receipt
-	Waiting int64 `json:"waiting"` // with senders that wait for the receipt of a device
-}
-
-// Event is something that the operator should know of.
-type Event struct {
-	Text       string  `json:"text"`
-	At         int64   `json:"-"` // ms since 1970
-	AgeSeconds float64 `json:"age_seconds" msgpack:"-"`
-}
-
-// Status returns the state of the downlink, or nil if there is no Source.
-func (d *Downlink) Status() *Status {
-	if d.c.Source == nil {
-		return nil
-	}
-	c, _ := d.checkpoint() // the reader reports the error
-	s := &Status{Counts: c.Counts, LastRefusal: c.LastRefusal, LastGap: c.LastGap, ReceiptsDropped: d.deliveries.dropped.Load()}
-	now, isKnown := d.c.Now()
-	for _, e := range []*Event{s.LastRefusal, s.LastGap} {
-		if e != nil {
-			e.AgeSeconds = now.Sub(time.UnixMilli(e.At)).Abs().Seconds()
-		}
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	s.IsReading, s.Withheld = d.isReading, d.withheld
-	s.AwaitsTime = !isKnown && time.Since(d.timeWantedAt) < time.Minute
-	if d.err != nil {
-		s.Error, s.FailingSeconds = d.err.Error(), time.Since(d.failingSince).Seconds()
-	}
-	return s
 }

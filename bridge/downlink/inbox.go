@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
@@ -16,30 +18,32 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Source reads the orders at one kind of centre.
+// Source reads the commands upstream.
 type Source interface {
-	// Read adds orders to the inbox until ctx ends or an error occurs. It begins behind the orders that the inbox has. After an
+	// Read adds commands to the inbox until ctx ends or an error occurs. It begins behind the commands that the inbox has. After an
 	// error, also one of the inbox, it is called again with a new inbox.
 	Read(ctx context.Context, in *Inbox) error
 }
 
-// Inbox is the end of the orders stream, as one reader knows it. It is for one goroutine. After an error it can't be used: another
+// Inbox is the end of the commands stream, as one reader knows it. It is for one goroutine. After an error it can't be used: another
 // reader may have moved the end.
 type Inbox struct {
 	d       *Downlink
 	log     fanout.Log
-	end     int64 // of the stream, without the orders in open
+	end     int64 // of the stream, without the commands in open
 	last    map[int32]Origin
 	open    *batch.Builder
 	skipped map[int32]Origin // positions that no record has yet
+
+	watermarks map[metadata.PartitionID]*int64 // for the barriers of the open batch; -1 for a partition that can't be read
 }
 
-// errBehind means that this gateway can't know the position at the centre yet.
-var errBehind = errors.New("this gateway has not caught up with the site's orders")
+// errBehind means that this gateway can't know the position upstream yet.
+var errBehind = errors.New("this gateway has not caught up with the site's commands")
 
-// newInbox finds the positions at the centre: those of the checkpoint, and then those of the later records.
+// newInbox finds the positions upstream: those of the checkpoint, and then those of the later records.
 func (d *Downlink) newInbox() (*Inbox, error) {
-	log, err := d.c.Logs(ordersPartition)
+	log, err := d.c.Logs(commandsPartition)
 	if err != nil {
 		return nil, err
 	}
@@ -47,11 +51,12 @@ func (d *Downlink) newInbox() (*Inbox, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.Orders < log.StartOffset() || c.Orders > log.HighWatermark() { // see ledger.checkBounds
+	if c.Next < log.StartOffset() || c.Next > log.HighWatermark() { // see ledger.checkBounds
 		return nil, errBehind
 	}
-	in := &Inbox{d: d, log: log, end: log.HighWatermark(), last: c.Last, open: batch.NewBuilder(metadata.CodecGzip), skipped: map[int32]Origin{}}
-	return in, in.eachOrigin(c.Orders, func(o Origin, _ int64) { in.last[o.Partition] = o })
+	in := &Inbox{d: d, log: log, end: log.HighWatermark(), last: c.Last, open: batch.NewBuilder(metadata.CodecGzip), skipped: map[int32]Origin{},
+		watermarks: map[metadata.PartitionID]*int64{}}
+	return in, in.eachOrigin(c.Next, func(o Origin, _ int64) { in.last[o.Partition] = o })
 }
 
 // eachOrigin calls f for the records from an offset to the end.
@@ -67,22 +72,22 @@ func (in *Inbox) eachOrigin(from int64, f func(o Origin, offset int64)) (err err
 	return err
 }
 
-// Last returns the origin of the last order from a partition. ok is false if the site has never read from it.
+// Last returns the origin of the last command from a partition. ok is false if the site has never read from it.
 func (in *Inbox) Last(partition int32) (o Origin, ok bool) {
 	o, ok = in.last[partition]
 	return o, ok
 }
 
-// HistoryMax is the number of orders that History remembers.
+// HistoryMax is the number of commands that History remembers.
 const HistoryMax = 10_000
 
-// History has the latest orders from one partition at the centre.
+// History has the latest commands from one partition upstream.
 type History struct {
-	Later  map[uint64]int64 // by Origin.Sum: the number of orders that the site has read after this one
+	Later  map[uint64]int64 // by Origin.Sum: the number of commands that the site has read after this one
 	Oldest int64            // the lowest Origin.Time among them
 }
 
-// History reads the latest orders from a partition. It is for a centre whose positions can't be trusted, or that has none.
+// History reads the latest commands from a partition. It is for an upstream whose offsets can't be trusted.
 func (in *Inbox) History(partition int32) (History, error) {
 	h := History{Later: map[uint64]int64{}}
 	add := func(o Origin, offset int64) {
@@ -99,56 +104,192 @@ func (in *Inbox) History(partition int32) (History, error) {
 	return h, in.eachOrigin(from, add)
 }
 
-// Connected reports that the source has reached the centre, and waits for orders.
+// Connected reports that the source has reached the upstream, and waits for commands.
 func (in *Inbox) Connected() { in.d.setReading(nil) }
 
-// IsForSite reports whether a record at the centre is an order for this site.
-func (in *Inbox) IsForSite(r *batch.Record) bool { return !isForOtherSite(r, in.d.c.Site) }
-
-// Add adds an order, and copies it. Commit stores it, unless Add has done so. If the order has an expiry, Add waits until the time
-// is known.
-func (in *Inbox) Add(ctx context.Context, o *Order) error {
-	if !in.IsForSite(&o.Record) {
-		in.Skip(o.Origin)
-		return nil
-	}
-	topic, receipt := message.TopicOf(&o.Record), o.receiptHeaders()
-	p, err := o.parse(&in.d.c)
-	if err != nil {
-		return in.addNote(ctx, keyRefused+quoted(topic), err.Error(), o.Origin, receipt)
-	}
-	now, _ := in.d.c.Now()
-	if p.hasExpiry {
-		now, err = in.awaitTime(ctx)
-		if errors.Is(err, errNoTime) {
-			return in.addNote(ctx, keyRefused+quoted(topic), err.Error(), o.Origin, receipt)
-		}
-		if err != nil {
-			return err
-		}
-		end := o.expiresAt(p.expiry, now)
-		if !end.After(now) {
-			return in.addNote(ctx, keyExpired+quoted(topic), fmt.Sprintf("it reached the site %s too late", human.Age(now.Sub(end))), o.Origin, receipt)
-		}
-		// MQTT counts in seconds. So the record's time is up to a second earlier, and the end is exact.
-		seconds := (end.Sub(now) + time.Second - 1) / time.Second
-		now = end.Add(-seconds * time.Second)
-		p.headers = append(p.headers, textHeader(message.HeaderExpiry, strconv.FormatInt(int64(seconds), 10)))
-	}
-	return in.add(ctx, &batch.Record{Timestamp: now.UnixMilli(), Key: []byte(topic), Value: o.Value, Headers: append(p.headers, receipt...)}, o.Origin)
+// NoteNamesake reports that another site with the same name reads the same commands.
+func (in *Inbox) NoteNamesake() {
+	in.d.mu.Lock()
+	defer in.d.mu.Unlock()
+	in.d.namesakeAt = time.Now()
 }
 
-// Skip moves the position behind a record that is no order for this site.
-func (in *Inbox) Skip(o Origin) { in.last[o.Partition], in.skipped[o.Partition] = o, o }
+// IsForSite reports whether a record upstream concerns this site. In a topic of the site's own, all do.
+func (in *Inbox) IsForSite(r *batch.Record) bool {
+	site, hasSite := header(r, message.HeaderSite)
+	return !in.d.c.IsShared || !hasSite || site == in.d.c.Site
+}
 
-// AddGap moves the position to o, since the centre has lost or deleted orders. The text is for the operator.
+// Add adds a command, and copies it. Commit stores it, unless Add has done so. Add may wait for the time: see AwaitTime.
+func (in *Inbox) Add(ctx context.Context, c *Command) error {
+	if !in.IsForSite(&c.Record) {
+		in.Skip(c.Origin)
+		return nil
+	}
+	isUnproven := c.Origin.Next <= in.last[c.Origin.Partition].Unproven
+	origin := in.following(c.Origin)
+	topic := message.TopicOf(&c.Record)
+	id, wantsReceipts := c.id()
+	var receipt []batch.RecordHeader
+	if wantsReceipts {
+		receipt = append(receipt, textHeader(message.HeaderReceipt, id))
+	}
+	addFinal := func(key, reason string) error { return in.addNote(ctx, key+quoted(topic), reason, origin, receipt) }
+
+	p, invalid := c.parse(&in.d.c)
+	now, source, err := in.timeFor(ctx, c, isUnproven || invalid == nil && p.hasExpiry)
+	switch {
+	case err != nil:
+		return err
+	case isUnproven && !in.isSentSinceStart(c, now, source):
+		return addFinal(keyHeldBack, "the site has held it back, since it can't prove that it is new: it has a new or restored disk, or was off for "+
+			"longer than Kafka keeps its position. Check the device before you send it again")
+	case invalid != nil:
+		return addFinal(keyRejected, invalid.Error())
+	case p.hasExpiry && source == NoTime:
+		return addFinal(keyRejected, "its age is unknown, since the site doesn't know the time: send it again, and give the gateways a time server")
+	}
+	if p.hasExpiry {
+		age, err := c.age(now)
+		if err != nil {
+			return addFinal(keyRejected, err.Error())
+		}
+		if age >= p.expiry {
+			return addFinal(keyExpired, fmt.Sprintf("it reached the site %s too late, by its timestamp", human.Age(max(time.Second, age-p.expiry))))
+		}
+		// MQTT counts in seconds. So the record's time is up to a second earlier, and the end is exact.
+		rest := p.expiry - age
+		seconds := (rest + time.Second - 1) / time.Second
+		now = now.Add(rest - seconds*time.Second)
+		p.headers = append(p.headers, textHeader(message.HeaderExpiry, strconv.FormatInt(int64(seconds), 10)))
+	}
+	headers := append(p.headers, textHeader(message.HeaderCommand, id), textHeader(message.HeaderAfter, in.barrier(topic).String()))
+	return in.add(ctx, &batch.Record{Timestamp: now.UnixMilli(), Key: []byte(topic), Value: c.Value, Headers: append(headers, receipt...)}, origin)
+}
+
+// timeFor returns the site's time for a command. With isNeeded it learns the time from the command, or waits for it.
+func (in *Inbox) timeFor(ctx context.Context, c *Command, isNeeded bool) (time.Time, TimeSource, error) {
+	if isNeeded && c.NotBefore.IsZero() {
+		return in.AwaitTime(ctx)
+	}
+	if _, source := in.d.now(); source <= CommandTime && !c.NotBefore.IsZero() && c.Origin.Time > 0 {
+		age := time.Since(c.NotBefore)
+		in.d.clock.learn(CommandTime, time.UnixMilli(c.Origin.Time).Add(age), age)
+	}
+	now, source := in.d.now()
+	return now, source, nil
+}
+
+// isSentSinceStart reports whether a command is younger than this process. Then no previous disk of the site can have had it.
+func (in *Inbox) isSentSinceStart(c *Command, now time.Time, source TimeSource) bool {
+	age, err := c.age(now)
+	return source != NoTime && err == nil && age < time.Since(in.d.started)
+}
+
+// OldestRelevant returns the time before which a command upstream is of no use to a site without a position: it is older than this
+// process, and than the default expiry. ok is false if the time is not known. It may wait like AwaitTime.
+func (in *Inbox) OldestRelevant(ctx context.Context) (t time.Time, ok bool, err error) {
+	now, source, err := in.AwaitTime(ctx)
+	return now.Add(-max(DefaultExpiry, time.Since(in.d.started))), source != NoTime, err
+}
+
+// How long a process waits in all for a better TimeSource, when it finds commands waiting upstream. The upstream usually reports its
+// time within a second of the connection, and a battery clock may be wrong.
+const (
+	noTimeWait  = time.Minute
+	batteryWait = 3 * time.Second
+)
+
+// AwaitTime returns the site's time. If the source is poor, it first stores the commands that were added, and waits for a better one.
+func (in *Inbox) AwaitTime(ctx context.Context) (time.Time, TimeSource, error) {
+	const pause = 100 * time.Millisecond
+	for ; ; in.d.timeWaited += pause {
+		now, source := in.d.now()
+		limit := map[TimeSource]time.Duration{NoTime: noTimeWait, BatteryClock: batteryWait}[source]
+		if in.d.timeWaited >= limit {
+			return now, source, nil
+		}
+		if in.d.timeWaited == 0 && in.d.c.AskTime != nil {
+			in.d.c.AskTime()
+		}
+		in.d.noteTimeWanted()
+		if err := errors.Join(in.Commit(ctx), retry.Sleep(ctx, pause)); err != nil {
+			return now, source, err
+		}
+	}
+}
+
+// maxBarrier limits the partitions of a barrier, which the table has for each command.
+const maxBarrier = 128
+
+// barrier returns the barrier of a command that is accepted now. It lacks the partitions that can't be read.
+func (in *Inbox) barrier(topic string) (b message.Barrier) {
+	ids := slices.DeleteFunc(in.d.c.Partitions(topic), func(p metadata.PartitionID) bool { return p == commandsPartition })
+	ids = ids[:min(len(ids), maxBarrier)]
+	var refreshing sync.WaitGroup // in parallel, since each takes a round trip, or seconds without a leader
+	for _, id := range ids {
+		if in.watermarks[id] != nil {
+			continue
+		}
+		offset := new(int64(-1))
+		in.watermarks[id] = offset
+		refreshing.Go(func() {
+			if log, err := in.d.c.Logs(id); err == nil {
+				*offset = currentWatermark(log)
+			}
+		})
+	}
+	refreshing.Wait()
+	for _, id := range ids {
+		if offset := *in.watermarks[id]; offset >= 0 {
+			b = append(b, message.Position{Partition: id, Offset: offset})
+		}
+	}
+	return b
+}
+
+// currentWatermark returns a high watermark beyond all records that were acknowledged before the call.
+func currentWatermark(log fanout.Log) int64 {
+	if lagging, ok := log.(fanout.Refresher); ok {
+		if done := lagging.Refresh(); done != nil {
+			<-done
+		}
+	}
+	return log.HighWatermark()
+}
+
+// following returns the origin of the next record of a partition, with the Unproven of the previous one.
+func (in *Inbox) following(o Origin) Origin {
+	if unproven := in.last[o.Partition].Unproven; unproven > o.Next {
+		o.Unproven = unproven
+	}
+	return o
+}
+
+// Skip moves the position behind a record that is no command for this site.
+func (in *Inbox) Skip(o Origin) { in.MoveTo(in.following(o)) }
+
+// MoveTo sets the position in a partition, without a word to the operator.
+func (in *Inbox) MoveTo(o Origin) { in.last[o.Partition], in.skipped[o.Partition] = o, o }
+
+// AddGap moves the position to o, since the upstream has lost or deleted commands. The text is for the operator.
 func (in *Inbox) AddGap(ctx context.Context, o Origin, text string) error {
 	return in.addNote(ctx, keyGap, text, o, nil)
 }
 
+// PassOver moves the position to o, past commands that a previous disk of the site may have had. The text is for the operator.
+// isRestored means that the site's state is that of an old image, so that its pending commands may have been delivered too.
+func (in *Inbox) PassOver(ctx context.Context, o Origin, text string, isRestored bool) error {
+	key := keyUnproven
+	if isRestored {
+		key = keyRestored
+	}
+	return in.addNote(ctx, key, text, o, nil)
+}
+
 // addNote adds a record that subscribers don't get.
 func (in *Inbox) addNote(ctx context.Context, key, text string, o Origin, headers []batch.RecordHeader) error {
-	now, _ := in.d.c.Now()
+	now, _ := in.d.now()
 	return in.add(ctx, &batch.Record{Timestamp: now.UnixMilli(), Key: []byte(key), Value: []byte(text), Headers: headers}, o)
 }
 
@@ -165,29 +306,7 @@ func (in *Inbox) add(ctx context.Context, r *batch.Record, o Origin) error {
 	return err
 }
 
-// timeWaitMax is how long a gateway that reaches the centre waits for its time service. The orders behind wait too.
-const timeWaitMax = 5 * time.Minute
-
-var errNoTime = errors.New("it has an expiry, and the site does not know the time: give the gateways a time server")
-
-// awaitTime stores the orders that were added, if the time is not known, and waits for it. All orders of a process together
-// wait for timeWaitMax. After that it returns errNoTime.
-func (in *Inbox) awaitTime(ctx context.Context) (time.Time, error) {
-	for ; ; in.d.timeWaited += checkInterval {
-		now, isKnown := in.d.Now()
-		if isKnown {
-			return now, nil
-		}
-		if in.d.timeWaited >= timeWaitMax {
-			return now, errNoTime
-		}
-		if err := errors.Join(in.Commit(ctx), retry.Sleep(ctx, checkInterval)); err != nil {
-			return now, err
-		}
-	}
-}
-
-// Commit stores the orders that were added, and returns when they are confirmed.
+// Commit stores the commands that were added, and returns when they are committed.
 func (in *Inbox) Commit(ctx context.Context) error {
 	for _, o := range in.skipped {
 		if err := in.addNote(ctx, keySkipped, "", o, nil); err != nil {
@@ -205,6 +324,10 @@ const appendTimeout = 30 * time.Second
 
 // append appends the open batch at the end of the stream.
 func (in *Inbox) append(ctx context.Context) error {
+	if err := in.awaitLedger(ctx); err != nil {
+		return err
+	}
+	clear(in.watermarks)
 	count := in.open.Count()
 	b, err := in.open.AppendTo(nil, batch.Conditional)
 	in.open.Reset()
@@ -213,7 +336,7 @@ func (in *Inbox) append(ctx context.Context) error {
 	}
 	batch.Stamp(b, in.end, -1)
 	done := make(chan error, 1)
-	in.d.c.Leader.Deliver([]*replica.Append{{Partition: ordersPartition, Batch: b, Acks: metadata.AcksAll, Done: func(a *replica.Append) { done <- a.Err }}})
+	in.d.c.Leader.Deliver([]*replica.Append{{Partition: commandsPartition, Batch: b, Acks: metadata.AcksAll, Done: func(a *replica.Append) { done <- a.Err }}})
 	select {
 	case err = <-done:
 	case <-ctx.Done():
@@ -222,8 +345,25 @@ func (in *Inbox) append(ctx context.Context) error {
 		err = replica.ErrUnreachable
 	}
 	if err != nil {
-		return fmt.Errorf("orders can't be stored on site: %w", err)
+		return fmt.Errorf("commands can't be stored on site: %w", err)
 	}
 	in.end += int64(count)
+	return nil
+}
+
+// awaitLedger waits until all stored commands have their entries. The store can't delete a record before that, so a reader that
+// ran ahead of the ledger could fill the disk.
+func (in *Inbox) awaitLedger(ctx context.Context) error {
+	moved, unwatch := in.d.index.moved.Watch()
+	defer unwatch()
+	for in.d.index.end() < in.end {
+		select {
+		case <-moved:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(appendTimeout):
+			return errors.New("the site has not processed the previous commands yet")
+		}
+	}
 	return nil
 }

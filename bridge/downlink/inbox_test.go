@@ -1,8 +1,8 @@
 package downlink
 
 import (
-	"errors"
 	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,15 +11,71 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A site that never learns the time refuses orders with an expiry. Only the first one waits for it.
+// A site waits for a better time only once, so that the commands behind the first one aren't held up again.
 func TestWaitForTheTimeEnds(t *testing.T) {
+	for source, want := range map[TimeSource]time.Duration{NoTime: noTimeWait, BatteryClock: batteryWait, SyncedClock: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			d := &Downlink{c: Config{Now: func() (time.Time, TimeSource) { return time.Now(), source }, Logger: slog.New(slog.DiscardHandler)}}
+			in, began := &Inbox{d: d, open: batch.NewBuilder(metadata.CodecNone)}, time.Now()
+			for range 2 {
+				if _, got, err := in.AwaitTime(t.Context()); got != source || err != nil || time.Since(began) != want {
+					t.Errorf("got the source %d and %v after %s, want %d after %s", got, err, time.Since(began), source, want)
+				}
+			}
+		})
+	}
+}
+
+func TestAgeOfCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := New(Config{Now: func() (time.Time, bool) { return time.Now(), false }, Logger: slog.New(slog.DiscardHandler)})
-		in, began := &Inbox{d: d, open: batch.NewBuilder(metadata.CodecNone)}, time.Now()
-		for range 2 {
-			if _, err := in.awaitTime(t.Context()); !errors.Is(err, errNoTime) || time.Since(began) != timeWaitMax {
-				t.Errorf("got %v after %s, want %v after %s", err, time.Since(began), errNoTime, timeWaitMax)
+		now := time.Now()
+		for name, test := range map[string]struct {
+			sent, notBefore time.Time
+			want            time.Duration
+			wantErr         string
+		}{
+			"from its timestamp":        {sent: now.Add(-time.Hour), notBefore: now, want: time.Hour},
+			"sender slightly ahead":     {sent: now.Add(time.Second)},
+			"sender ahead, seen arrive": {sent: now.Add(time.Hour), notBefore: now.Add(-time.Second), want: time.Second},
+			"sender ahead, was waiting": {sent: now.Add(time.Hour), wantErr: "its age is unknown"},
+		} {
+			c := Command{Origin: Origin{Time: test.sent.UnixMilli()}, NotBefore: test.notBefore}
+			got, err := c.age(now)
+			if got != test.want || (err == nil) != (test.wantErr == "") || err != nil && !strings.Contains(err.Error(), test.wantErr) {
+				t.Errorf("%s: got %s, %v; want %s, %q", name, got, err, test.want, test.wantErr)
 			}
 		}
 	})
+}
+
+// The timestamps of commands are the worst source of the time, and never turn it back by more than its uncertainty.
+func TestTimeFromCommands(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		own, right := NoTime, time.Now().Add(time.Hour)
+		d := &Downlink{c: Config{Now: func() (time.Time, TimeSource) { return time.Now(), own }}}
+		expect := func(step string, want time.Time, wantSource TimeSource) {
+			t.Helper()
+			if got, source := d.now(); !got.Equal(want) || source != wantSource {
+				t.Errorf("%s: got %s from source %d, want %s from %d", step, got, source, want, wantSource)
+			}
+		}
+		d.clock.learn(CommandTime, right.Add(time.Minute), time.Minute)
+		d.clock.learn(CommandTime, right, 0)
+		expect("a more exact command", right, CommandTime)
+		d.clock.learn(CommandTime, right.Add(-24*time.Hour), 0)
+		expect("a sender whose clock is behind", right, CommandTime)
+		own = SyncedClock
+		expect("a time service", time.Now(), SyncedClock)
+		d.clock.learn(UpstreamTime, right, 0)
+		d.clock.learn(CommandTime, right.Add(time.Hour), 0)
+		expect("another gateway with the upstream's time", right, UpstreamTime)
+	})
+}
+
+func TestOriginSurvivesItsHeader(t *testing.T) {
+	for _, want := range []Origin{{Partition: 3, Next: 7, Time: -1, Sum: 0xabc}, {Next: 1, Unproven: 9}} {
+		if got, ok := originOf(&batch.Record{Headers: []batch.RecordHeader{want.header()}}); !ok || got != want {
+			t.Errorf("got %+v, %t; want %+v", got, ok, want)
+		}
+	}
 }

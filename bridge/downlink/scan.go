@@ -8,7 +8,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// stepBytes is the size of a batch of orders, and of one read. A single record may be larger.
+// stepBytes is the size of a batch of commands, and of one read. A single record may be larger.
 const stepBytes = 64 << 10
 
 // scan reads once from a log, and calls f for the records from an offset on. It returns the offset at which to go on: that of the

@@ -21,7 +21,7 @@ import (
 // not agree on that without a delay for each CONNECT, and not at all while one is cut off. A session keeps its key for life,
 // also when another user adopts it.
 //
-// Commands may name a device by its client id alone. For that, an id also has one owner: see ownsID.
+// Commands may name a device by its client id alone. For that, an id also has one owner: see rivalFor.
 
 // maxKeyAttempts limits how often a CONNECT chooses a session key. It chooses again only if another user has adopted the
 // session at the same moment.
@@ -140,10 +140,10 @@ func (c *conn) mayAdopt(u session.KeyUse) bool {
 		return false
 	case !c.s.isAnonymous(u.Owner):
 		return c.s.isGone(u.Owner)
-	case u.IsConnected: // the same device may have restarted without closing its connection
-		return u.Address == share.HolderOf("", addressOf(c.net.RemoteAddr())).Address
+	case u.Address == "" && !u.IsConnected: // its client had a name that nothing proved
+		return true
 	}
-	return true
+	return u.Address == share.HolderOf("", addressOf(c.net.RemoteAddr())).Address
 }
 
 // isAnonymous reports whether o has no user, or only a name that nothing proves.
@@ -167,18 +167,19 @@ func (s *Server) isGone(o session.Owner) bool {
 
 // Owners of client ids
 
-// ownsID reports whether a client counts as the device with its client id, for commands on a topic. It does not block; any
-// goroutine may call it, also with conn.mu or the fan-out's lock held.
+// rivalFor returns a user that keeps a client from counting as the device with its client id, for commands on a topic. The client
+// gets these commands all the same, since it may be the real device; only its acknowledgment proves nothing. rivalFor does not
+// block; any goroutine may call it, also with conn.mu or the fan-out's lock held.
 //
-// It is true unless another user has the better claim to the id, still exists, and may receive the topic. So a user without
-// permission for the topic has no effect on its commands.
-func (s *Server) ownsID(o session.Owner, client, topic string) bool {
-	_, ok := s.findRival(o, client, func(r Rights) bool { return r.MayReceive(topic) })
-	return !ok
+// A rival has at least as good a claim to the id, still exists, and may receive the topic. So a user without permission for the
+// topic has no effect on its commands.
+func (s *Server) rivalFor(o session.Owner, client, topic string) (user string, ok bool) {
+	rival, ok := s.findRival(o, client, func(r Rights) bool { return r.MayReceive(topic) })
+	return rival.User, ok
 }
 
-// findRival returns a user that has a better claim to a client id than o, and whose permissions are sufficient. The best claim is
-// that of the user whose name is the id, and the next is that of the id's owner in the registry.
+// findRival returns another user that has at least as good a claim to a client id as o, and whose permissions are sufficient. The
+// best claim is that of the user whose name is the id, the next is that of the id's owner in the registry, and the last is a session.
 func (s *Server) findRival(o session.Owner, client string, suffices func(Rights) bool) (rival session.Owner, ok bool) {
 	user := o.Holder().User
 	if s.isAnonymous(o) {
@@ -193,7 +194,15 @@ func (s *Server) findRival(o session.Owner, client string, suffices func(Rights)
 			return named, true
 		}
 	}
-	return owner, hasOwner && owner.User != user && s.counts(owner, client, suffices)
+	if !hasOwner || owner.User == user {
+		return rival, false
+	}
+	for _, other := range append([]session.Owner{owner}, s.registry.SessionOwners(client)...) {
+		if other.User != user && s.counts(other, client, suffices) {
+			return other, true
+		}
+	}
+	return rival, false
 }
 
 // idOwner returns the owner of a client id in the registry.

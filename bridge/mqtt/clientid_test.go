@@ -63,6 +63,8 @@ func (r *registry) IDOwner(id string) (session.Owner, bool) {
 	return o, ok
 }
 
+func (r *registry) SessionOwners(string) []session.Owner { return nil }
+
 func TestChooseKey(t *testing.T) {
 	users := &userList{}
 	withUsers(users, "adam", "eve", "nobody")
@@ -91,7 +93,8 @@ func TestChooseKey(t *testing.T) {
 		"anonymous beside a user":           {client: anonymous, uses: uses{away("plc", adam)}, want: key("")},
 		"anonymous keeps its key":           {client: anonymous, uses: uses{away(key(""), anonymous)}, want: key("")},
 		"own session before adoption":       {client: adam, uses: uses{away("plc", anonymous), away(key("adam"), adam)}, want: key("adam")},
-		"adopts an anonymous session":       {client: adam, uses: uses{away("plc", elsewhere)}, want: "plc"},
+		"adopts an anonymous session":       {client: adam, uses: uses{away("plc", anonymous)}, want: "plc"},
+		"not one from another address":      {client: adam, uses: uses{away("plc", elsewhere)}, want: key("adam")},
 		"replaces its anonymous connection": {client: adam, uses: uses{online("plc", anonymous)}, want: "plc"},
 		"but not that of another address":   {client: adam, uses: uses{online("plc", elsewhere)}, want: key("adam")},
 		"adopts from a removed user":        {client: adam, uses: uses{away(key("gone"), gone)}, want: key("gone")},
@@ -232,7 +235,7 @@ func TestLosingAnAdoptionGivesANewSession(t *testing.T) {
 	}, withUsers(&userList{}, "adam", "eve"), func(c *setup) { c.Sessions = sessions })
 }
 
-func TestOwnsID(t *testing.T) {
+func TestRivalsForAnID(t *testing.T) {
 	users := &userList{}
 	runInBubble(t, func(g *gateway) {
 		use := func(id string, names ...string) {
@@ -244,7 +247,7 @@ func TestOwnsID(t *testing.T) {
 			t.Helper()
 			var got []string
 			for _, user := range []string{"", "adam", "eve"} {
-				if g.ownsID(session.Owner{User: user}, id, topic) {
+				if _, hasRival := g.rivalFor(session.Owner{User: user}, id, topic); !hasRival {
 					got = append(got, user)
 				}
 			}

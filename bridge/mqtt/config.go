@@ -125,7 +125,7 @@ type Config struct {
 	// ListenerAccess has the ACL of each Listener.ACLFile.
 	ListenerAccess map[string]Access
 
-	Orders Orders // nil if records of metadata.OrdersStream are like all others
+	Commands Commands // nil if records of metadata.OrdersStream are like all others
 
 	Flash *share.Flash // shares the room for the backlog; nil if each client may fill it
 

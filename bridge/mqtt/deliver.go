@@ -30,10 +30,7 @@ type deliveries struct {
 	hasSession bool // the session stays after the connection
 	held       held
 
-	// See mustAwaitTime.
-	awaitsTime   bool  // a timer runs
-	awaited      int64 // the order's offset
-	awaitedSince time.Time
+	commands *commandDeliveries // nil before the first message on a topic that commands may have
 
 	aliases    map[string]uint32 // topic aliases towards the client
 	aliasBytes int               // size of aliases, reserved from memory.queues
@@ -43,8 +40,9 @@ type deliveries struct {
 type queued struct {
 	message  *message.Message // only a stub if large is set
 	delivery fanout.Delivery
-	large    *largePacket // nil if the message is copied to the output
-	isCommon bool         // the message is counted once for all queues that have it
+	large    *largePacket     // nil if the message is copied to the output
+	command  *outgoingCommand // nil for other messages, and for the copies of observers
+	isCommon bool             // the message is counted once for all queues that have it
 }
 
 // queuedBytes is the size of a queued, with the spare capacity of its queue.
@@ -69,17 +67,26 @@ func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d := c.deliveries
-	if d == nil || c.ended.Load() || c.mustAwaitTime(m, delivery) {
+	if d == nil || c.ended.Load() {
 		return false
 	}
-	q, ok := queued{}, len(d.queue) == 0 || len(d.queue) < c.s.limits.QueueMessages && d.bytes+m.Size <= queueBytesMax
-	if ok {
-		q, ok = c.newQueued(m, delivery)
+	if len(d.queue) > 0 && (len(d.queue) >= c.s.limits.QueueMessages || d.bytes+m.Size > queueBytesMax) {
+		d.noteFull()
+		return false
 	}
+	a := c.admit(m, delivery)
+	if a.Message == nil {
+		if !a.MustWait && delivery.Share != nil {
+			delivery.Share.Done(m)
+		}
+		return !a.MustWait
+	}
+	q, ok := c.newQueued(a.Message, delivery)
 	if !ok {
-		d.isBehind, d.resumeAt = true, len(d.queue)/2
+		d.noteFull()
 		return false
 	}
+	q.command = a.outgoing(delivery)
 	d.queue = append(d.queue, q)
 	if len(d.queue) == 2 {
 		d.first[0] = queued{} // append has copied it
@@ -88,6 +95,14 @@ func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool
 	d.own += q.ownBytes()
 	c.fillOutput()
 	return true
+}
+
+// noteFull is called when Deliver has no room for a message.
+func (d *deliveries) noteFull() {
+	d.isBehind, d.resumeAt = true, len(d.queue)/2
+	if d.commands != nil {
+		d.commands.gate.NoteFull()
+	}
 }
 
 // newQueued reserves the memory for a delivery. If the subscriber has nothing to send, it fails only for a message without a
@@ -146,6 +161,7 @@ func (c *conn) reserve(more int) bool {
 
 // releaseDeliveries frees the memory of the deliveries when the subscriptions have ended. mu is held.
 func (c *conn) releaseDeliveries() {
+	c.closeCommands()
 	d := c.deliveries
 	for _, q := range d.queue {
 		c.s.large.release(q.large)
@@ -211,6 +227,7 @@ func (c *conn) fillOutput() {
 // withhold drops a delivery that the client may not receive. Another member of a shared subscription gets it. mu is held.
 func (c *conn) withhold(q queued) {
 	c.s.large.release(q.large)
+	q.command.release()
 	if q.delivery.Share != nil {
 		q.delivery.Share.Return(q.message)
 	}
@@ -223,18 +240,17 @@ func (c *conn) send(q queued) (id uint16) {
 	if q.delivery.QoS > 0 {
 		id = c.deliveries.nextID() // also for an expired message, as Mosquitto's test suite expects
 	}
-	if c.isExpired(m) {
+	if m.Expired(time.Now()) {
 		c.s.large.release(q.large)
+		q.command.release()
 		return 0
 	}
-	if !c.writePublish(q, id, false) {
+	if !c.writeDelivery(q, id, false) {
 		return 0
 	}
-	u := session.Delivery{PacketID: id, QoS: q.delivery.QoS, Retain: q.delivery.Retain, Partition: m.Partition, Offset: m.Offset}
 	if id != 0 {
+		u := session.Delivery{PacketID: id, QoS: q.delivery.QoS, Retain: q.delivery.Retain, Partition: m.Partition, Offset: m.Offset}
 		c.deliveries.addUnacked(u, q.delivery.Retained)
-	} else {
-		c.noteOrder(&u, packet.Success)
 	}
 	c.s.count.delivered.Inc()
 	return id
@@ -345,7 +361,6 @@ func (c *conn) receivedBefore(p *packet.Ack) bool {
 	}
 	i := slices.IndexFunc(d.unsent, func(u session.Delivery) bool { return u.PacketID == p.PacketID && u.QoS == 2 })
 	if i >= 0 {
-		c.noteOrder(&d.unsent[i], p.Reason)
 		d.unsent[i].Received = true // resend sends the PUBREL
 	}
 	return i >= 0
@@ -373,7 +388,7 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 	if t != u.Expected() && !(t == packet.TypePubrec && u.Received) {
 		return &packet.Error{Reason: packet.ProtocolError, Detail: t.String() + " for a delivery that expects " + u.Expected().String()}
 	}
-	c.noteOrder(u, p.Reason)
+	c.commandAcked(p.PacketID, p.Reason)
 	if t == packet.TypePubrec && !p.Reason.Failed() {
 		switch {
 		case !u.Received:

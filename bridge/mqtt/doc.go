@@ -58,5 +58,5 @@
 // # Elsewhere
 //
 // Shared subscriptions: see the package fanout. Retained messages: see the package retained. Topics under $SYS: see
-// systopics.go.
+// systopics.go. Commands from upstream: see commands.go and the package downlink.
 package mqtt

@@ -20,3 +20,4 @@ func (*conn) isLate(time.Time) bool     { return false }
 func (*socketWriter) writeTo(uintptr)   {}
 func newTCPConn(nc net.Conn) net.Conn   { return nc }
 func limitUnsent(net.Conn)              {}
+func discardOnClose(net.Conn, bool)     {}

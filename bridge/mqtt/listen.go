@@ -137,6 +137,10 @@ func (s *Server) accept(ctx context.Context, l *listener, socket net.Listener) {
 	}
 }
 
+// ServeConn serves a connection that was made without a listener, such as a pipe in a simulation. It does not block. The client
+// needs no user name.
+func (s *Server) ServeConn(nc net.Conn) { s.handleConn(nc, &listener{anonymous: true}) }
+
 // handleConn starts to serve a new connection, or closes it if a limit is reached.
 func (s *Server) handleConn(nc net.Conn, l *listener) {
 	if !s.failures.Allows(addressOf(nc.RemoteAddr()), time.Now()) {

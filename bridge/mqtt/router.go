@@ -98,7 +98,7 @@ func (r *Router) Partitions(filter string) (ids []metadata.PartitionID) {
 	}
 	if packet.ValidTopic(filter) { // the filter is a topic
 		if d := r.resolve(filter, ""); d.route != nil && d.route.topicDecidesPartition() {
-			return r.withOrders(d.partition)
+			return r.withCommands(d.partition)
 		}
 	}
 	seen := map[string]bool{}
@@ -115,10 +115,10 @@ func (r *Router) Partitions(filter string) (ids []metadata.PartitionID) {
 	return ids
 }
 
-// withOrders returns a topic's partition, and that of the orders if a route names their stream. An order may have any topic.
-func (r *Router) withOrders(p metadata.PartitionID) []metadata.PartitionID {
+// withCommands returns a topic's partition, and that of the commands if a route names their stream. A command may have any topic.
+func (r *Router) withCommands(p metadata.PartitionID) []metadata.PartitionID {
 	if slices.ContainsFunc(r.routes, func(r *route) bool { return r.Stream == metadata.OrdersStream }) {
-		return []metadata.PartitionID{p, {Stream: metadata.OrdersStream}}
+		return []metadata.PartitionID{p, commandsPartition}
 	}
 	return []metadata.PartitionID{p}
 }

@@ -141,12 +141,14 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 		c.mu.Unlock()
 		m := c.readAgain(next)
 		c.mu.Lock()
+		delivery := repeatedDelivery(next, m, subscriptions)
+		a := c.admitRepeat(m, delivery)
 		if c.ended.Load() {
 			return
 		}
 		next = d.unsent[0] // its PUBREC may have arrived, see acked
 		d.unsent = d.unsent[1:]
-		c.repeat(next, m, subscriptions)
+		c.repeat(next, a, delivery)
 	}
 	c.fillOutput()
 	c.flush()
@@ -158,8 +160,7 @@ func (c *conn) canRepeat() bool {
 }
 
 // readAgain returns the message of a delivery. It returns nil if only the PUBREL is due, or if the record or its stream is
-// deleted, if the client has lost the right to its topic, or if it is an order that has expired. While the log can't be read,
-// it waits. resend calls it.
+// deleted, or if the client has lost the right to its topic. While the log can't be read, it waits. resend calls it.
 func (c *conn) readAgain(d session.Delivery) *message.Message {
 	if d.Received {
 		return nil
@@ -167,7 +168,7 @@ func (c *conn) readAgain(d session.Delivery) *message.Message {
 	pause := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for {
 		m, err := c.s.fanout.Find(d.Partition, d.Offset)
-		if m != nil && (!c.mayReceive(m.Topic) || c.s.isOrder(m.Partition) && c.isExpired(m)) {
+		if m != nil && !c.mayReceive(m.Topic) {
 			return nil
 		}
 		if err == nil || errors.Is(err, segstore.ErrUnknownStream) || pause.Sleep(c.ctx) != nil {
@@ -176,38 +177,48 @@ func (c *conn) readAgain(d session.Delivery) *message.Message {
 	}
 }
 
-// repeat sends a delivery again. m is the result of readAgain. mu is held.
-func (c *conn) repeat(d session.Delivery, m *message.Message, subscriptions []packet.Subscription) {
+// repeat sends a delivery again, as far as it was admitted. mu is held.
+func (c *conn) repeat(d session.Delivery, a Admission, delivery fanout.Delivery) {
 	switch {
 	case d.Received:
-		c.queuePubrel(d.PacketID)
-	case m == nil:
-		c.s.count.deliveryMissed.Inc()
-		if d.QoS == 1 {
-			return
+		if a.Claim != nil && a.Claim.Begin() {
+			a.Claim.Acknowledged(packet.Success)
 		}
+		c.queuePubrel(d.PacketID)
+	case a.Message != nil && c.writeRepeat(d.PacketID, a, delivery):
+	case d.QoS == 1:
+		c.s.count.deliveryMissed.Inc()
+		return
+	default:
+		c.s.count.deliveryMissed.Inc()
 		d.Received = true // the client may know the packet id, and would take the next message with it for a repetition
 		c.queuePubrel(d.PacketID)
-	default:
-		q := queued{message: m, delivery: fanout.Delivery{QoS: d.QoS, Retain: d.Retain, IDs: identifiers(subscriptions, m.Topic)}}
-		if m.Size > freeBytes {
-			q.large = c.newLargePacket(m, q.delivery)
-		}
-		if !c.writePublish(q, d.PacketID, true) {
-			return
-		}
 	}
 	c.deliveries.addUnacked(d, true)
 }
 
-// identifiers returns the identifiers of the subscriptions that match a topic.
-func identifiers(all []packet.Subscription, topic string) (ids []uint32) {
-	for _, sub := range all {
-		if sub.ID != 0 && packet.Match(sub.Filter, topic) {
-			ids = append(ids, sub.ID)
+// writeRepeat appends the PUBLISH of a repeated delivery to the output, and reports whether it could. mu is held.
+func (c *conn) writeRepeat(id uint16, a Admission, delivery fanout.Delivery) bool {
+	q := queued{message: a.Message, delivery: delivery, command: a.outgoing(delivery)}
+	if a.Message.Size > freeBytes {
+		q.large = c.newLargePacket(a.Message, delivery)
+	}
+	return c.writeDelivery(q, id, true)
+}
+
+// repeatedDelivery returns the options of an unacknowledged delivery of m, which may be nil.
+func repeatedDelivery(d session.Delivery, m *message.Message, subscriptions []packet.Subscription) fanout.Delivery {
+	delivery := fanout.Delivery{QoS: d.QoS, Retain: d.Retain}
+	if m == nil {
+		return delivery
+	}
+	for _, sub := range subscriptions {
+		delivery.IsExact = delivery.IsExact || topicFilter(sub.Filter) == m.Topic
+		if sub.ID != 0 && packet.Match(sub.Filter, m.Topic) {
+			delivery.IDs = append(delivery.IDs, sub.ID)
 		}
 	}
-	return ids
+	return delivery
 }
 
 // state returns the current session, or nil before it is restored and after the client has left. The positions are read first.

@@ -17,6 +17,9 @@ func (c *conn) Fits(m *message.Message, delivery fanout.Delivery) bool {
 	if !c.mayReceive(m.Topic) {
 		return false
 	}
+	if m.Command != nil && delivery.IsExact && !IsAddressee(m.Command.Device, c.client, true) {
+		return false
+	}
 	if c.clientLimits.packetBytes >= packet.RemainingLengthMax {
 		return true
 	}

@@ -238,6 +238,18 @@ func limitUnsent(nc net.Conn) {
 	}
 }
 
+// discardOnClose sets whether closing the socket resets the connection and discards its unsent bytes, also if the process dies.
+// Errors are ignored: the socket is closed already.
+func discardOnClose(nc net.Conn, discards bool) {
+	var linger unix.Linger
+	if discards {
+		linger.Onoff = 1
+	}
+	if socket, _ := progress.Socket(nc); socket != nil {
+		_ = socket.Control(func(fd uintptr) { _ = unix.SetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER, &linger) })
+	}
+}
+
 // writeTo uses RawSyscall, so the Go scheduler does not see the system call, which never waits. Otherwise, for thousands of
 // calls per second, the scheduler would often start other threads.
 func (s *socketWriter) writeTo(fd uintptr) {

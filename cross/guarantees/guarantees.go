@@ -80,3 +80,14 @@ var (
 	AddressConflict    = define("address-conflict")
 	AddressUnreachable = define("address-unreachable")
 )
+
+// Exceptions to what a delivery receipt says, and to the order of commands.
+var (
+	CommandRepeated     = define("command-repeated")
+	CommandAfterRestore = define("command-after-restore")
+	CommandLate         = define("command-late")
+	CommandUnordered    = define("command-unordered")
+	CommandShared       = define("command-shared")
+	CommandCopied       = define("command-copied")
+	CommandDeleted      = define("command-deleted")
+)

@@ -34,7 +34,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 		must(t, g.Start(await.Context(t)))
 		press = rigtest.ConnectPress(t, g.Address, nil)
 		press.Expect(ids...)
-		desk.Expect(ids[len(ids)-1], downlink.Taken)
+		desk.Expect(ids[len(ids)-1], downlink.Delivered)
 		awaitStatus(func(s *downlink.Status) bool {
 			return s.LastGap == nil && gap == "" || s.LastGap != nil && strings.Contains(s.LastGap.Text, gap) && gap != ""
 		})
@@ -60,7 +60,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	}
 	send("0")
 	press.Expect("0")
-	desk.Expect("0", downlink.Taken)
+	desk.Expect("0", downlink.Delivered)
 
 	backup := filepath.Join(t.TempDir(), "backup")
 	restart := func(meanwhile func()) {
@@ -81,15 +81,25 @@ func TestOrdersFromTheCentre(t *testing.T) {
 		send("deleted")
 		deleteRecords(t, b, rigtest.OrdersTopic)
 		send("7")
-	}, "has deleted up to 1 order", "7")
-	whileOff(func() {
-		a := admin(t, b)
-		_, err := a.DeleteTopic(await.Context(t), rigtest.OrdersTopic)
-		must(t, err)
-		await.True(t, func() bool {
-			_, err = a.CreateTopic(await.Context(t), 2, 1, nil, rigtest.OrdersTopic)
-			return err == nil
-		}, "the new topic")
-		send("8", "9")
-	}, "goes on at offset 0", "8", "9")
+	}, "has deleted up to 1 command", "7")
+
+	// Kafka deletes the group's offset with the topic. So the site can't tell that from an old image of its own disk.
+	press.Off()
+	must(t, g.Terminate())
+	a := admin(t, b)
+	_, err := a.DeleteTopic(await.Context(t), rigtest.OrdersTopic)
+	must(t, err)
+	await.True(t, func() bool {
+		_, err = a.CreateTopic(await.Context(t), 2, 1, nil, rigtest.OrdersTopic)
+		return err == nil
+	}, "the new topic")
+	send("unproven")
+	must(t, g.Start(await.Context(t)))
+	press = rigtest.ConnectPress(t, g.Address, nil)
+	send("8")
+	press.Expect("8")
+	desk.Expect("unproven", downlink.Unknown)
+	awaitStatus(func(s *downlink.Status) bool {
+		return s.HeldBack == 1 && strings.Contains(s.LastGap.Text, "goes on at offset 0")
+	})
 }

@@ -64,6 +64,9 @@ func newGateway(binary, name, host, dir, data, uplink, more string) (*Gateway, e
 	return NewGatewayAt(binary, name, address, dir, data, uplink, more)
 }
 
+// CommandSite is the name of a site with [downlink], which needs one.
+const CommandSite = "plant"
+
 // NewGatewayAt is NewGateway with a name and an address for devices.
 func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gateway, error) {
 	g := &Gateway{Name: name, Address: address, Data: data, binary: binary, dir: dir}
@@ -73,7 +76,11 @@ func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gatew
 		return nil, err
 	}
 	var c strings.Builder
-	fmt.Fprintf(&c, "[gateway]\nname = %q\ndata = %q\n\n", g.Name, g.Data)
+	fmt.Fprintf(&c, "[gateway]\nname = %q\ndata = %q\n", g.Name, g.Data)
+	if strings.Contains(more, "[downlink]") {
+		fmt.Fprintf(&c, "site = %q\n", CommandSite)
+	}
+	c.WriteString("\n")
 	fmt.Fprintf(&c, "[[mqtt.listener]]\naddress = %q\nanonymous = true\n\n", address)
 	fmt.Fprintf(&c, "[status]\nsocket = %q\nhttp = %q\n\n", g.socket(), g.Page)
 	if uplink != "" {

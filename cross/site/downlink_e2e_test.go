@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"cistern/agent/status"
 	"cistern/bridge/downlink"
@@ -50,7 +51,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	take := func(p *rigtest.Press, ids []string) {
 		t.Helper()
 		p.Expect(ids...)
-		desk.Expect(ids[len(ids)-1], downlink.Taken)
+		desk.Expect(ids[len(ids)-1], downlink.Delivered)
 		p.Off()
 	}
 
@@ -73,11 +74,13 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	}
 
 	s.Uplink.Cut()
-	desk.Send(rigtest.Order("late", "mqtt.expiry=0"))
+	late := rigtest.Order("late", "mqtt.expiry=60")
+	late.Timestamp = time.Now().Add(-time.Hour)
+	desk.Send(late)
 	ids := send()
 	s.Uplink.Restore(s.Centre.Address())
 	desk.Expect("late", downlink.Expired)
-	desk.Expect(ids[9], downlink.Stored)
+	desk.Expect(ids[9], downlink.Pending)
 	take(connect(s.Gateways[0]), ids)
 
 	folder, backup := filepath.Join(s.dir, "centre"), filepath.Join(s.dir, "backup")
@@ -96,6 +99,6 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	s.Uplink.Restore(s.Centre.Address())
 	take(connect(s.Gateways[2]), ids)
 	must(t, s.Gateways[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
-		return d.Downlink.Counts == downlink.Counts{Stored: int64(sent), Expired: 1} && d.Downlink.LastGap != nil
+		return d.Downlink.Counts == downlink.Counts{Stored: int64(sent), Delivered: int64(sent), Expired: 1} && d.Downlink.LastGap != nil
 	}))
 }

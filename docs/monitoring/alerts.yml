@@ -603,41 +603,62 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a listener's certificate expires soon"
           description: "Replace the files by the new certificate and its key. New connections use it at once, and open ones stay. `cistern status` has the details."
-      - alert: CisternOrdersNotRead
-        expr: cistern_warning{code="ORDERS_NOT_READ"} == 1
+      - alert: CisternCommandsNotRead
+        expr: cistern_warning{code="COMMANDS_NOT_READ"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: orders from the centre are not read"
-          description: "Correct the reason that is named. Until then the orders wait at the centre, as long as it keeps them. `cistern status` has the details."
-      - alert: CisternOrdersAwaitTime
-        expr: cistern_warning{code="ORDERS_AWAIT_TIME"} == 1
+          summary: "{{ $labels.instance }}: commands are not read from Kafka"
+          description: "Correct the reason that is named. Until then the commands wait in Kafka, and may expire. `cistern status` has the details."
+      - alert: CisternCommandsStalled
+        expr: cistern_warning{code="COMMANDS_STALLED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: orders wait, since the time is not known"
-          description: "An order with an expiry might be late, so it waits with all orders behind it. Bring the uplink back, or set the clock: `sudo timedatectl set-ntp true`. `cistern status` has the details."
-      - alert: CisternOrdersMissing
-        expr: cistern_warning{code="ORDERS_MISSING"} == 1
+          summary: "{{ $labels.instance }}: commands or their receipts are held up"
+          description: "Commands need a majority of the gateways, and receipts need room on disk. Correct the other warnings about these; until then commands may expire. `cistern status` has the details."
+      - alert: CisternCommandsAwaitTime
+        expr: cistern_warning{code="COMMANDS_AWAIT_TIME"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: orders from the centre may be missing"
-          description: "Send again the orders that have no receipt. The warning ends after a day. `cistern status` has the details."
-      - alert: CisternOrdersRefused
-        expr: cistern_warning{code="ORDERS_REFUSED"} == 1
+          summary: "{{ $labels.instance }}: commands wait, since the time is not known"
+          description: "They may have expired, so no device gets them. Bring the uplink back, or set the clock: `sudo timedatectl set-ntp true`. `cistern status` has the details."
+      - alert: CisternCommandsShared
+        expr: cistern_warning{code="COMMANDS_SHARED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: orders from the centre are refused"
-          description: "Correct the sender, or allow in [downlink]; the warning ends after an hour. To see the orders with the reasons: `cistern tail --stream cistern-orders --from beginning`. `cistern status` has the details."
-      - alert: CisternReceiptsDropped
-        expr: cistern_warning{code="RECEIPTS_DROPPED"} == 1
+          summary: "{{ $labels.instance }}: another site has the same name, and gets the same commands"
+          description: "Give each site its own name with site in [gateway], or join the gateways into one site. `cistern fleet` lists them; the warning ends after an hour. `cistern status` has the details."
+      - alert: CisternCommandsMissing
+        expr: cistern_warning{code="COMMANDS_MISSING"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: receipts for orders were dropped"
-          description: "The site took no records for too long, so senders may get no receipt for orders that devices have taken. The warning ends with a restart. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: commands may be missing"
+          description: "Check the devices of commands that have no final receipt, and send these again if they are still needed. The warning ends after a day. `cistern status` has the details."
+      - alert: CisternCommandsHeldBack
+        expr: cistern_warning{code="COMMANDS_HELD_BACK"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: commands are held back, since they may not be new"
+          description: "That is expected at a new site, and after a disk was replaced or restored. Check the devices, and send again what is still needed; the warning ends after a day. `cistern status` has the details."
+      - alert: CisternCommandsRejected
+        expr: cistern_warning{code="COMMANDS_REJECTED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: commands are rejected"
+          description: "Correct the sender, the device's subscription, or allow in [downlink]: see docs/commands.md. The warning ends after an hour. `cistern status` has the details."
+      - alert: CisternCommandsUndelivered
+        expr: cistern_warning{code="COMMANDS_UNDELIVERED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: commands have expired, or were not acknowledged"
+          description: "Check the device and the uplink. A command in the state unknown may have been carried out; the warning ends after an hour. `cistern status` has the details."
       - alert: CisternSourceDown
         expr: cistern_warning{code="SOURCE_DOWN"} == 1
         for: 15m

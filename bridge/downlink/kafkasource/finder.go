@@ -19,87 +19,163 @@ type finder struct {
 	leader, partition int32
 }
 
-// find returns the offset. If it is not that behind the site's last order, it adds the reason to the inbox.
-func (f *finder) find(ctx context.Context) (int64, error) {
+// find returns the offset, and the end of the partition. If the offset is not that behind the site's last command, it adds the reason
+// to the inbox.
+func (f *finder) find(ctx context.Context) (offset, end int64, err error) {
 	start, err := f.Client.Offset(ctx, f.leader, f.Topic, f.partition, kafka.Earliest)
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
-	end, err := f.Client.Offset(ctx, f.leader, f.Topic, f.partition, kafka.Latest)
-	if err != nil {
-		return 0, err
+	if end, err = f.Client.Offset(ctx, f.leader, f.Topic, f.partition, kafka.Latest); err != nil {
+		return 0, 0, err
 	}
-	last, isKnown := f.in.Last(f.partition)
+	if last, isKnown := f.in.Last(f.partition); !isKnown {
+		err = f.findFirst(ctx, start, end)
+	} else if err = f.findLast(ctx, start, end, last); err == nil {
+		err = f.compareWithGroup(ctx, start, end)
+	}
+	last, _ := f.in.Last(f.partition)
+	return last.Next, end, err
+}
+
+// findLast moves the position if the partition doesn't have the site's last command at its offset.
+func (f *finder) findLast(ctx context.Context, start, end int64, last downlink.Origin) error {
 	switch {
-	case !isKnown:
-		return f.findFirst(ctx, start, end)
 	case last.Next < start:
-		text := fmt.Sprintf("the centre has deleted up to %s of %s/%d before the site could read them: raise the topic's retention",
-			human.Plural(start-last.Next, "order"), f.Topic, f.partition)
-		return start, f.in.AddGap(ctx, downlink.Origin{Partition: f.partition, Next: start}, text)
-	case last.Next == start && (start > 0 || last.Sum == 0): // retention has deleted the last order
-		return start, nil
+		text := fmt.Sprintf("Kafka has deleted up to %s of %s/%d before the site could read them: raise the topic's retention",
+			human.Plural(start-last.Next, "command"), f.Topic, f.partition)
+		return f.in.AddGap(ctx, downlink.Origin{Partition: f.partition, Next: start, Unproven: last.Unproven}, text)
+	case last.Next == start && (start > 0 || last.Sum == 0): // retention has deleted the last command
+		return nil
 	case last.Next <= end:
-		if isSame, err := f.hasLast(ctx, last); isSame || err != nil {
-			return last.Next, err
+		if isSame, err := f.hasRecord(ctx, last.Next, last.Sum); isSame || err != nil {
+			return err
 		}
 	}
 	return f.findUnknown(ctx, start, end, last)
 }
 
-// findFirst returns the offset for a site that has never read the partition, or has lost all its cards.
-func (f *finder) findFirst(ctx context.Context, start, end int64) (int64, error) {
+// findFirst sets the position of a site that has never read the partition, or has lost all its disks.
+func (f *finder) findFirst(ctx context.Context, start, end int64) error {
+	at := downlink.Origin{Partition: f.partition, Next: start}
 	if start == end {
-		return start, nil
+		f.in.MoveTo(at)
+		return nil
 	}
-	node, err := f.coordinator(ctx, coordinatorTimeout)
-	lacksCoordinator := errors.Is(err, kerr.CoordinatorNotAvailable) && ctx.Err() == nil
-	committed := kafka.GroupOffset{Offset: -1}
-	if err == nil {
-		committed, err = f.Client.Committed(ctx, node, f.Group, f.Topic, f.partition)
+	committed, _, err := f.committed(ctx, start, end)
+	if err != nil {
+		return err
 	}
-	isRejected := kafka.Code(err) != "" && !kerr.IsRetriable(err) || errors.Is(err, kafka.ErrTooOld)
-	switch {
-	case err == nil, errors.Is(err, kerr.GroupIDNotFound):
-	case isRejected, lacksCoordinator:
-		f.noteGroup(err)
-	default:
-		return 0, err // the group may have an offset
+	if committed < 0 {
+		if committed, err = f.firstRelevant(ctx, end); err != nil {
+			return err
+		}
 	}
-	if committed.Offset > end { // of a former topic
-		return start, nil
+	at.Next, at.Unproven = max(start, committed), end
+	if at.Next == start {
+		f.in.MoveTo(at)
+		return nil
 	}
-	return max(start, committed.Offset), nil
+	text := fmt.Sprintf("the site is new or has a new disk, and passes over %s of %s/%d; those that were pending on a previous disk get no final receipt",
+		human.Plural(at.Next-start, "earlier record"), f.Topic, f.partition)
+	return f.in.PassOver(ctx, at, text, false)
 }
 
-// hasLast reports whether the centre has the site's last order at its place.
-func (f *finder) hasLast(ctx context.Context, last downlink.Origin) (isSame bool, err error) {
-	if last.Sum == 0 {
+// firstRelevant returns the offset of the first record that is recent enough to deserve a receipt, or 0 if that can't be found out.
+func (f *finder) firstRelevant(ctx context.Context, end int64) (int64, error) {
+	oldest, ok, err := f.in.OldestRelevant(ctx)
+	if !ok || err != nil {
+		return 0, err
+	}
+	offset, err := f.Client.Offset(ctx, f.leader, f.Topic, f.partition, oldest.UnixMilli())
+	if isUnsupported(err) {
+		return 0, nil
+	}
+	return min(offset, end), err
+}
+
+// compareWithGroup checks that the site's position is not that of an old image, if commands are waiting behind it.
+func (f *finder) compareWithGroup(ctx context.Context, start, end int64) error {
+	at, _ := f.in.Last(f.partition)
+	if at.Next >= end {
+		return nil
+	}
+	committed, isMissing, err := f.committed(ctx, start, end)
+	switch {
+	case err != nil:
+		return err
+	case committed > at.Next:
+		text := fmt.Sprintf("the site has read %s/%d up to offset %d before, but its disk is at offset %d, as if restored from an image: it passes over %s",
+			f.Topic, f.partition, committed, at.Next, human.Plural(committed-at.Next, "record"))
+		return f.in.PassOver(ctx, downlink.Origin{Partition: f.partition, Next: committed, Unproven: end}, text, true)
+	case isMissing && at.Unproven < end:
+		at.Unproven = end
+		f.in.MoveTo(at)
+	}
+	return nil
+}
+
+// committed returns the offset of the site's group, or -1 if there is none for this partition. isMissing is true if the group works,
+// and has no offset at all.
+func (f *finder) committed(ctx context.Context, start, end int64) (offset int64, isMissing bool, err error) {
+	node, err := f.coordinator(ctx, coordinatorTimeout)
+	lacksCoordinator := errors.Is(err, kerr.CoordinatorNotAvailable) && ctx.Err() == nil
+	found := kafka.GroupOffset{Offset: -1}
+	if err == nil {
+		found, err = f.Client.Committed(ctx, node, f.Group, f.Topic, f.partition)
+	}
+	switch {
+	case errors.Is(err, kerr.GroupIDNotFound), err == nil && found.Offset < 0:
+		return -1, true, nil
+	case isUnsupported(err), lacksCoordinator:
+		f.noteGroup(err)
+		return -1, false, nil
+	case err != nil:
+		return -1, false, err // the group may have an offset
+	case found.Offset > end: // of a previous topic
+		return -1, false, nil
+	case found.Offset <= start:
+		return found.Offset, false, nil
+	}
+	if isSame, err := f.hasRecord(ctx, found.Offset, parseMetadata(found.Metadata).sum); !isSame {
+		return -1, false, err
+	}
+	return found.Offset, false, nil
+}
+
+// isUnsupported reports whether the cluster has rejected a request for good.
+func isUnsupported(err error) bool {
+	return kafka.Code(err) != "" && !kerr.IsRetriable(err) || errors.Is(err, kafka.ErrTooOld)
+}
+
+// hasRecord reports whether the record before an offset has a checksum, unless that is 0.
+func (f *finder) hasRecord(ctx context.Context, next int64, sum uint64) (isSame bool, err error) {
+	if sum == 0 {
 		return true, nil
 	}
-	err = f.each(ctx, last.Next-1, last.Next, 1, func(o *downlink.Order, _ bool) bool {
-		isSame = o.Origin == last
+	err = f.each(ctx, next-1, next, 1, func(c *downlink.Command, _ bool) bool {
+		isSame = c.Origin.Next == next && c.Origin.Sum == sum
 		return false
 	})
 	return isSame, err
 }
 
-// findUnknown returns the offset of the first order that the site does not know, in a partition that has changed.
+// findUnknown moves the position to the first command that the site does not know, in a partition that has changed.
 //
-// A backup has the first orders of the partition, and new ones follow. So reading goes on behind the run of orders that the
-// site knows. If it knows none, all orders that are older than those it remembers count as known.
-func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlink.Origin) (int64, error) {
+// A backup has the first commands of the partition, and new ones follow. So reading goes on behind the run of commands that the
+// site knows. If it knows none, all commands that are older than those it remembers count as known.
+func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlink.Origin) error {
 	history, err := f.in.History(f.partition)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	f.known[f.partition] = history
 	at := downlink.Origin{Partition: f.partition, Next: start}
 	hasKnown, isOld := false, true
-	err = f.each(ctx, start, end, pollBytes, func(o *downlink.Order, isOrder bool) bool {
+	err = f.each(ctx, start, end, pollBytes, func(o *downlink.Command, isCommand bool) bool {
 		_, isKnown := history.Later[o.Origin.Sum]
 		switch {
-		case !isOrder || !f.in.IsForSite(&o.Record):
+		case !isCommand || !f.in.IsForSite(&o.Record):
 		case isKnown:
 			at, hasKnown = o.Origin, true
 		case hasKnown:
@@ -112,23 +188,23 @@ func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlin
 		return true
 	})
 	if err != nil {
-		return 0, err
+		return err
 	}
-	text := fmt.Sprintf("%s/%d at the centre is not as the site has read it, perhaps from a backup: the site goes on at offset %d instead of %d, and repeats no order",
+	text := fmt.Sprintf("%s/%d is not as the site has read it, perhaps from a backup: the site goes on at offset %d instead of %d, and repeats no command",
 		f.Topic, f.partition, at.Next, last.Next)
-	return at.Next, f.in.AddGap(ctx, at, text)
+	return f.in.AddGap(ctx, at, text)
 }
 
 // each calls visit for the records between two offsets, until it returns false. It ends early at an open transaction.
-func (f *finder) each(ctx context.Context, from, to int64, bytesMax int32, visit func(o *downlink.Order, isOrder bool) bool) error {
+func (f *finder) each(ctx context.Context, from, to int64, bytesMax int32, visit func(o *downlink.Command, isCommand bool) bool) error {
 	for before := int64(-1); before < from && from < to; {
 		before = from
 		fetched, err := f.conn.Poll(ctx, f.Topic, map[int32]int64{f.partition: from}, 0, bytesMax)
 		if err != nil || len(fetched) == 0 {
 			return err
 		}
-		for o, isOrder := range records(&fetched[0], from) {
-			if !visit(o, isOrder) {
+		for o, isCommand := range records(&fetched[0], from) {
+			if !visit(o, isCommand) {
 				return nil
 			}
 			from = o.Origin.Next

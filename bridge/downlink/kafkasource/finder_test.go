@@ -11,13 +11,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
 	"cistern/gossip/await"
 )
 
-// A site without a position waits for the offset of its group, but not for ever.
-func TestFirstOffsetWithoutGroup(t *testing.T) {
+// A site waits for the offset of its group, but not for ever.
+func TestOffsetWithoutGroup(t *testing.T) {
 	const start, committed, end = 2, 5, 9
 	for name, test := range map[string]struct {
 		fault    *kerr.Error
@@ -27,9 +28,9 @@ func TestFirstOffsetWithoutGroup(t *testing.T) {
 		fallback bool
 	}{
 		"election":       {fault: kerr.CoordinatorNotAvailable, lasts: coordinatorTimeout / 2, want: committed},
-		"loading":        {fault: kerr.CoordinatorLoadInProgress, lasts: time.Hour, wantErr: kerr.CoordinatorLoadInProgress},
-		"no coordinator": {fault: kerr.CoordinatorNotAvailable, lasts: time.Hour, want: start, fallback: true},
-		"name rejected":  {fault: kerr.InvalidGroupID, lasts: time.Hour, want: start, fallback: true},
+		"loading":        {fault: kerr.CoordinatorLoadInProgress, lasts: time.Hour, want: -1, wantErr: kerr.CoordinatorLoadInProgress},
+		"no coordinator": {fault: kerr.CoordinatorNotAvailable, lasts: time.Hour, want: -1, fallback: true},
+		"name rejected":  {fault: kerr.InvalidGroupID, lasts: time.Hour, want: -1, fallback: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -38,23 +39,25 @@ func TestFirstOffsetWithoutGroup(t *testing.T) {
 				await.NoError(t, err)
 				defer cluster.Close()
 				config := kafka.Config{Brokers: cluster.ListenAddrs(), Dial: network.DialContext}
-				s := &Source{Client: kafka.New(config), Login: config, Topic: "commands", Group: "g", Fallbacks: new(drain.Fallbacks), Logger: slog.New(slog.DiscardHandler)}
+				s := &Source{Client: kafka.New(config), Login: config, Topic: "commands", Group: "g", SiteID: func() string { return "site" },
+					Fallbacks: new(drain.Fallbacks), Logger: slog.New(slog.DiscardHandler)}
 				defer s.Client.Close()
 				_, err = s.Client.Metadata(t.Context())
 				await.NoError(t, err)
-				f := finder{session: &session{Source: s}}
-				f.commitGroup(t.Context(), 0, committed)
+				f := finder{session: s.newSession(nil)}
+				f.stored[0] = downlink.Origin{Next: committed}
+				f.commitAll(t.Context())
 				until := time.Now().Add(test.lasts)
 				cluster.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.FindCoordinator}, Err: test.fault, Count: -1, When: func(kmsg.Request) bool { return time.Now().Before(until) }})
 
-				if got, err := f.findFirst(t.Context(), start, end); got != test.want || !errors.Is(err, test.wantErr) {
+				if got, _, err := f.committed(t.Context(), start, end); got != test.want || !errors.Is(err, test.wantErr) {
 					t.Errorf("got offset %d, %v; want %d, %v", got, err, test.want, test.wantErr)
 				}
 				if got := s.Fallbacks.List(); (len(got) > 0) != test.fallback {
 					t.Errorf("got the fallbacks %q, want one: %v", got, test.fallback)
 				}
 				began := time.Now()
-				f.commitGroup(t.Context(), 0, end)
+				f.commitAll(t.Context())
 				if waited := time.Since(began); waited > 0 {
 					t.Errorf("the next command waited %s for the group", waited)
 				}

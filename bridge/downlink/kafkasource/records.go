@@ -12,10 +12,10 @@ import (
 	"cistern/segstore/batch"
 )
 
-// records yields the fetched records from an offset on. isOrder is false for offsets that only move the position: aborted
-// transactions, their markers, and records that compaction has removed. A batch that can't be read yields one refused order.
-func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Order, bool] {
-	return func(yield func(o *downlink.Order, isOrder bool) bool) {
+// records yields the fetched records from an offset on. isCommand is false for offsets that only move the position: aborted
+// transactions, their markers, and records that compaction has removed. A batch that can't be read yields one invalid command.
+func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Command, bool] {
+	return func(yield func(o *downlink.Command, isCommand bool) bool) {
 		aborted := slices.Clone(f.Aborted)
 		for rest := f.Batches; ; {
 			h, encoded, after, err := batch.Cut(rest)
@@ -31,7 +31,7 @@ func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Order, bool] {
 					}
 					from = r.Offset + 1
 					origin := downlink.Origin{Partition: f.Partition, Next: from, Time: r.Timestamp, Sum: downlink.SumOf(&r)}
-					if !yield(&downlink.Order{Record: r, Origin: origin}, true) {
+					if !yield(&downlink.Command{Record: r, Origin: origin}, true) {
 						return
 					}
 				}
@@ -39,9 +39,9 @@ func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Order, bool] {
 			if from >= h.NextOffset() {
 				continue
 			}
-			o := &downlink.Order{Origin: downlink.Origin{Partition: f.Partition, Next: h.NextOffset(), Time: h.MaxTimestamp, Sum: uint64(h.CRC) + 1}}
+			o := &downlink.Command{Origin: downlink.Origin{Partition: f.Partition, Next: h.NextOffset(), Time: h.MaxTimestamp, Sum: uint64(h.CRC) + 1}}
 			if err != nil {
-				o.Refusal = fmt.Errorf("the records at offsets %d to %d of partition %d can't be read: %w", from, h.LastOffset(), f.Partition, err)
+				o.Invalid = fmt.Errorf("the records at offsets %d to %d of partition %d can't be read: %w", from, h.LastOffset(), f.Partition, err)
 			}
 			from = h.NextOffset()
 			if !yield(o, err != nil) {

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
-	"sync"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,12 +20,14 @@ import (
 	"cistern/gossip/retry"
 )
 
-// Source reads the orders of one site. It implements downlink.Source.
+// Source reads the commands of one site. It implements downlink.Source.
 type Source struct {
 	Client *kafka.Client
 	Login  kafka.Config // of Client, for advice
 	Topic  string
-	Group  string // consumer group, for a site that has lost its position
+	Group  string // consumer group, with a copy of the site's position
+	// SiteID returns a word that all gateways of this site have, and no other site, not even one with the same name.
+	SiteID func() string
 	// CreateTopic creates a missing topic. It is nil if that is not allowed.
 	CreateTopic func(context.Context, kafka.NewTopic) error
 	Fallbacks   *drain.Fallbacks // gets drain.NoCommandOffset while the group can't be used
@@ -40,14 +44,14 @@ const (
 	pollBytes = 32 << 10
 	// metadataInterval is how often the source checks whether the topic has more partitions.
 	metadataInterval = 10 * time.Minute
-	// groupTimeout limits a commit of the group's offset. The next orders wait for it.
+	// groupTimeout limits a commit of the group's offset. The next commands wait for it.
 	groupTimeout = 3 * time.Second
-	// coordinatorTimeout is how long a site without a position waits for the coordinator of its group. An election is
+	// coordinatorTimeout is how long a site that finds commands waiting waits for the coordinator of its group. An election is
 	// shorter, but some clusters never have a coordinator.
 	coordinatorTimeout = 30 * time.Second
 )
 
-// topicSettings are those of a topic that the source creates. Orders have to outlast weeks without an uplink. Their expiry counts
+// topicSettings are those of a topic that the source creates. Commands have to outlast weeks without an uplink. Their expiry counts
 // from their arrival, since the clock of a sender may be wrong. Hosted clusters limit the retention, some to 7 days.
 var topicSettings = []kafka.Setting{
 	{Name: "retention.ms", Value: "7776000000"}, // 90 days
@@ -64,17 +68,33 @@ func NewTopic(name string) kafka.NewTopic {
 // session is one call of Read.
 type session struct {
 	*Source
-	mu sync.Mutex // the polls of several leaders take turns at the inbox
-	in *downlink.Inbox
-	// known has the site's orders from partitions that have changed. A mirror may still be adding them.
+	// turn has a value while a goroutine uses the other fields. It is not a mutex, since it is held during requests, and
+	// the virtual time of a simulation stands still at a mutex.
+	turn chan struct{}
+	in   *downlink.Inbox
+	// stored has the positions that the site has stored, and uncommitted those of them that the group doesn't have yet.
+	stored, uncommitted map[int32]downlink.Origin
+	// known has the site's commands from partitions that have changed. A mirror may still be adding them.
 	known map[int32]downlink.History
 	// groupFails is set if the last request for the site's group has failed.
 	groupFails bool
+	// ownIn has the partitions in which this session has committed, so that their offsets must be its own.
+	ownIn map[int32]bool
 }
 
 // Read implements downlink.Source.
 func (s *Source) Read(ctx context.Context, in *downlink.Inbox) error {
-	return s.advise((&session{Source: s, in: in, known: map[int32]downlink.History{}}).run(ctx))
+	return s.advise(s.newSession(in).run(ctx))
+}
+
+func (s *Source) newSession(in *downlink.Inbox) *session {
+	return &session{Source: s, in: in, turn: make(chan struct{}, 1), ownIn: map[int32]bool{},
+		known: map[int32]downlink.History{}, stored: map[int32]downlink.Origin{}, uncommitted: map[int32]downlink.Origin{}}
+}
+
+func (s *session) takeTurn() (end func()) {
+	s.turn <- struct{}{}
+	return func() { <-s.turn }
 }
 
 func (s *session) run(ctx context.Context) error {
@@ -82,7 +102,7 @@ func (s *session) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	conns, offsets := map[int32]*kafka.Conn{}, map[int32]map[int32]int64{} // by leader
+	conns, positions := map[int32]*kafka.Conn{}, map[int32]map[int32]*position{} // by leader
 	for i, p := range topic.Partitions {
 		if conns[p.Leader] == nil {
 			conn, err := s.Client.Connect(ctx, p.Leader)
@@ -91,22 +111,29 @@ func (s *session) run(ctx context.Context) error {
 			}
 			defer conn.Close()
 			_ = conn.StopKeepAlive() // it only saves bytes
-			conns[p.Leader], offsets[p.Leader] = conn, map[int32]int64{}
+			conns[p.Leader], positions[p.Leader] = conn, map[int32]*position{}
 		}
 		f := finder{session: s, conn: conns[p.Leader], leader: p.Leader, partition: int32(i)}
-		if offsets[p.Leader][f.partition], err = f.find(ctx); err != nil {
+		at := &position{endAt: time.Now()}
+		if at.next, at.end, err = f.find(ctx); err != nil {
 			return err
 		}
+		positions[p.Leader][f.partition] = at
 	}
 	if err := s.in.Commit(ctx); err != nil {
 		return err
 	}
+	for p := range int32(len(topic.Partitions)) {
+		s.stored[p], _ = s.in.Last(p)
+	}
+	s.commitAll(ctx)
 	s.in.Connected()
 	polls, ctx := errgroup.WithContext(ctx)
 	for leader, conn := range conns {
-		polls.Go(func() error { return s.poll(ctx, conn, offsets[leader]) })
+		polls.Go(func() error { return s.poll(ctx, conn, positions[leader]) })
 	}
 	polls.Go(func() error { return s.watchTopic(ctx, topic) })
+	polls.Go(func() error { return s.retryCommits(ctx) })
 	return polls.Wait()
 }
 
@@ -134,8 +161,8 @@ func (s *Source) openTopic(ctx context.Context) (kafka.Topic, error) {
 	return topic, nil
 }
 
-// watchTopic returns an error when the topic is another one, or has other partitions.
-func (s *Source) watchTopic(ctx context.Context, was kafka.Topic) error {
+// watchTopic returns an error when the topic is another one, or has other partitions. It also renews the offsets of the group.
+func (s *session) watchTopic(ctx context.Context, was kafka.Topic) error {
 	for retry.Sleep(ctx, metadataInterval) == nil {
 		topic, err := s.openTopic(ctx)
 		if err != nil {
@@ -144,25 +171,43 @@ func (s *Source) watchTopic(ctx context.Context, was kafka.Topic) error {
 		if topic.ID != was.ID || len(topic.Partitions) != len(was.Partitions) {
 			return fmt.Errorf("topic %q has changed", s.Topic)
 		}
+		s.commitAll(ctx)
 	}
 	return ctx.Err()
 }
 
-// poll reads the partitions of one leader, from these offsets on.
-func (s *session) poll(ctx context.Context, conn *kafka.Conn, offsets map[int32]int64) error {
+// position is where a session reads in a partition.
+type position struct {
+	next int64
+	// The records from the offset end on were not there at the time endAt.
+	end   int64
+	endAt time.Time
+}
+
+// poll reads the partitions of one leader.
+func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int32]*position) error {
 	for {
+		offsets := map[int32]int64{}
+		for partition, at := range positions {
+			offsets[partition] = at.next
+		}
 		began := time.Now()
 		fetched, err := conn.Poll(ctx, s.Topic, offsets, s.Wait, pollBytes)
 		if err != nil {
 			return err
 		}
 		s.Answered()
-		fetched = slices.DeleteFunc(fetched, func(f kafka.Fetched) bool { return len(f.Batches) == 0 })
-		if len(fetched) == 0 {
-			// Some services answer at once, or limit the wait to a fraction of a second.
-			err = retry.Sleep(ctx, time.Second-time.Since(began))
+		for _, at := range positions {
+			if at.next == at.end { // the broker would have responded as soon as there was a record
+				at.endAt = at.endAt.Add(time.Since(began))
+			}
+		}
+		if slices.ContainsFunc(fetched, func(f kafka.Fetched) bool { return len(f.Batches) > 0 }) {
+			err = s.store(ctx, fetched, positions)
 		} else {
-			err = s.store(ctx, fetched, offsets)
+			noteEnds(fetched, positions, time.Now())
+			// Some services respond at once, or limit the wait to a fraction of a second.
+			err = retry.Sleep(ctx, time.Second-time.Since(began))
 		}
 		if err != nil {
 			return err
@@ -170,44 +215,119 @@ func (s *session) poll(ctx context.Context, conn *kafka.Conn, offsets map[int32]
 	}
 }
 
-// store stores fetched orders, and moves the offsets behind them.
-func (s *session) store(ctx context.Context, fetched []kafka.Fetched, offsets map[int32]int64) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// noteEnds notes which partitions were read to their end, by a response that came at a time.
+func noteEnds(fetched []kafka.Fetched, positions map[int32]*position, t time.Time) {
 	for _, f := range fetched {
-		before := offsets[f.Partition]
-		for o, isOrder := range records(&f, before) {
-			offsets[f.Partition] = o.Origin.Next
-			if _, isKnown := s.known[f.Partition].Later[o.Origin.Sum]; isKnown || !isOrder {
-				s.in.Skip(o.Origin)
-			} else if err := s.in.Add(ctx, o); err != nil {
+		if at := positions[f.Partition]; at.next >= f.HighWatermark {
+			at.end, at.endAt = at.next, t
+		}
+	}
+}
+
+// store stores fetched commands, and moves the positions behind them.
+func (s *session) store(ctx context.Context, fetched []kafka.Fetched, positions map[int32]*position) error {
+	defer noteEnds(fetched, positions, time.Now())
+	defer s.takeTurn()()
+	moved := map[int32]downlink.Origin{}
+	for _, f := range fetched {
+		at := positions[f.Partition]
+		before := at.next
+		for c, isCommand := range records(&f, before) {
+			at.next, moved[f.Partition] = c.Origin.Next, c.Origin
+			if c.Origin.Next > at.end {
+				c.NotBefore = at.endAt
+			}
+			if _, isKnown := s.known[f.Partition].Later[c.Origin.Sum]; isKnown || !isCommand {
+				s.in.Skip(c.Origin)
+			} else if err := s.in.Add(ctx, c); err != nil {
 				return err
 			}
 		}
-		if offsets[f.Partition] == before {
+		if at.next == before && len(f.Batches) > 0 {
 			return fmt.Errorf("%w: %s/%d has no readable batch at offset %d", kafka.ErrProtocol, s.Topic, f.Partition, before)
 		}
 	}
 	if err := s.in.Commit(ctx); err != nil {
 		return err
 	}
-	for _, f := range fetched {
-		s.commitGroup(ctx, f.Partition, offsets[f.Partition])
-	}
+	maps.Copy(s.stored, moved)
+	maps.Copy(s.uncommitted, moved)
+	s.commitGroup(ctx)
 	return nil
 }
 
-// commitGroup commits the offset of the site's consumer group. Reading does not depend on it.
-func (s *session) commitGroup(ctx context.Context, partition int32, offset int64) {
+// commitAll commits the positions in all partitions to the group.
+func (s *session) commitAll(ctx context.Context) {
+	defer s.takeTurn()()
+	maps.Copy(s.uncommitted, s.stored)
+	s.commitGroup(ctx)
+}
+
+// retryCommits repeats the commits that have failed, until ctx ends. The first group of a cluster has no coordinator for a while.
+func (s *session) retryCommits(ctx context.Context) error {
+	for pause := (retry.Backoff{Min: groupTimeout, Max: metadataInterval}); pause.Sleep(ctx) == nil; {
+		endTurn := s.takeTurn()
+		s.commitGroup(ctx)
+		if len(s.uncommitted) == 0 {
+			pause.Reset()
+		}
+		endTurn()
+	}
+	return ctx.Err()
+}
+
+// commitGroup commits the positions in uncommitted to the site's consumer group. Reading does not depend on it. The caller has its turn.
+func (s *session) commitGroup(ctx context.Context) {
+	if len(s.uncommitted) == 0 {
+		return
+	}
 	limited, cancel := context.WithTimeout(ctx, groupTimeout)
 	defer cancel()
 	node, err := s.coordinator(limited, groupTimeout)
-	if err == nil {
-		err = s.Client.Commit(limited, kafka.GroupOffset{Group: s.Group, Node: node, Topic: s.Topic, Partition: partition, Offset: offset})
+	for partition, at := range s.uncommitted {
+		if err == nil {
+			err = s.commit(limited, node, at, partition)
+		}
+		if err == nil {
+			delete(s.uncommitted, partition)
+		}
 	}
 	if ctx.Err() == nil {
 		s.noteGroup(err)
 	}
+}
+
+// commit commits one position. If another site has committed since this one, it reports that: both have the same name, and get the
+// same commands. At the first commit, that can't be told from a site with a new disk.
+func (s *session) commit(ctx context.Context, node int32, at downlink.Origin, partition int32) error {
+	own := offsetMetadata{sum: at.Sum, site: s.SiteID()}
+	if s.ownIn[partition] {
+		last, err := s.Client.Committed(ctx, node, s.Group, s.Topic, partition)
+		if site := parseMetadata(last.Metadata).site; err == nil && site != "" && site != own.site {
+			s.in.NoteNamesake()
+		}
+	}
+	err := s.Client.Commit(ctx, kafka.GroupOffset{Group: s.Group, Node: node, Topic: s.Topic, Partition: partition, Offset: at.Next, Metadata: own.String()})
+	s.ownIn[partition] = s.ownIn[partition] || err == nil
+	return err
+}
+
+// offsetMetadata is the metadata of a committed offset.
+type offsetMetadata struct {
+	sum  uint64 // of the record before the offset, so that an offset from a previous topic is recognized; 0 if unknown
+	site string // see Source.SiteID; "" if unknown
+}
+
+func (m offsetMetadata) String() string { return strconv.FormatUint(m.sum, 16) + " " + m.site }
+
+// parseMetadata returns the zero value for metadata of another format.
+func parseMetadata(text string) offsetMetadata {
+	digits, site, _ := strings.Cut(text, " ")
+	sum, err := strconv.ParseUint(digits, 16, 64)
+	if err != nil {
+		return offsetMetadata{}
+	}
+	return offsetMetadata{sum, site}
 }
 
 // coordinator returns the coordinator of the site's group. It waits up to patience for one, since a cluster elects coordinators
@@ -229,13 +349,13 @@ func (s *session) noteGroup(err error) {
 		s.Fallbacks.Clear(drain.NoCommandOffset, "")
 		return
 	}
-	reason := fmt.Sprintf("the cluster does not keep the site's offset, so a site that loses all its disks reads old commands again: %v", s.advise(err))
+	reason := fmt.Sprintf("the cluster does not keep the site's offset, so a disk that is restored from an image may repeat commands: %v", s.advise(err))
 	if s.Fallbacks.Set(drain.NoCommandOffset, "", reason) {
 		s.Logger.Warn("downlink: the site's consumer group can't be used", "reason", reason)
 	}
 }
 
-// advise adds the cure to errors that the centre's operator has to correct.
+// advise adds the cure to errors that the upstream's operator has to correct.
 func (s *Source) advise(err error) error {
 	user, principal := s.Login.Principal()
 	server := " --bootstrap-server " + s.Login.Brokers[0]
@@ -244,12 +364,12 @@ func (s *Source) advise(err error) error {
 	}
 	switch {
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
-		return fmt.Errorf("the centre has no topic %q (%w): `kafka-topics.sh%s --create --topic %s --partitions 1 --config %s`",
+		return fmt.Errorf("the Kafka cluster has no topic %q (%w): `kafka-topics.sh%s --create --topic %s --partitions 1 --config %s`",
 			s.Topic, err, server, s.Topic, topicSettings[0])
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
-		return fmt.Errorf("no right to read topic %q at the centre for %s: %s", s.Topic, user, allow("--topic "+s.Topic))
+		return fmt.Errorf("no right to read topic %q upstream for %s: %s", s.Topic, user, allow("--topic "+s.Topic))
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
-		return fmt.Errorf("no right to group %q at the centre for %s: %s", s.Group, user, allow("--group "+s.Group))
+		return fmt.Errorf("no right to group %q upstream for %s: %s", s.Group, user, allow("--group "+s.Group))
 	}
 	return err
 }

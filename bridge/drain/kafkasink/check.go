@@ -259,7 +259,7 @@ func (c *checker) checkGroups(ctx context.Context) (findings []preflight.Finding
 		findings = append(findings, f)
 	}
 	if c.needs.Commands.Name != "" {
-		findings = append(findings, c.checkGroup(ctx, c.needs.CommandGroup, "command group", "a site that loses all its disks reads old commands again"))
+		findings = append(findings, c.checkGroup(ctx, c.needs.CommandGroup, "command group", "a disk that is restored from an image may repeat commands"))
 	}
 	return findings
 }

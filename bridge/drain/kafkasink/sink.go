@@ -109,14 +109,18 @@ func checkTemplate(template, site string) error {
 	return nil
 }
 
-// TopicName returns the topic of a stream at the centre. See Config.Topic for the template. A fixed topic has only records, so
-// delivery receipts then go to a topic with the name of their stream: one for each site if the template has {site}.
+// TopicName returns the topic of a stream upstream. See Config.Topic for the template. Delivery receipts always get a topic for each
+// site, so that Kafka's ACLs can keep one site from forging those of another.
 func TopicName(template, site, stream string) string {
-	if isFixed(template) && stream == metadata.ReceiptsStream {
-		if strings.Contains(template, "{site}") {
-			return site + "." + stream
-		}
-		return stream
+	hasSite := strings.Contains(template, "{site}")
+	switch {
+	case stream != metadata.ReceiptsStream:
+	case isFixed(template) && hasSite:
+		template = "{site}.{stream}"
+	case isFixed(template):
+		template = "{stream}.{site}"
+	case !hasSite:
+		template += ".{site}"
 	}
 	return strings.NewReplacer("{site}", site, "{stream}", stream).Replace(template)
 }

@@ -97,7 +97,7 @@ var answers = map[packet.Reason]answer{
 	packet.PacketTooLarge:           {permanent, "raise the broker's limit for the size of messages", ""},
 	packet.MessageRateTooHigh:       {temporary, "raise the broker's rate limit for this gateway", ""},
 	packet.QuotaExceeded: {temporary, "raise the broker's quota for this gateway",
-		"raise the broker's quota of sessions for this user: records, reports and commands take one each"},
+		"raise the broker's quota of sessions for this user: records and reports take one each"},
 	packet.AdministrativeAction:   {temporary, "an operator of the broker has ended it", ""},
 	packet.PayloadFormatInvalid:   {permanent, "the device has marked the payload as text, but it is not valid UTF-8", ""},
 	packet.RetainNotSupported:     {cure: "set retain = false in [uplink.mqtt]"},

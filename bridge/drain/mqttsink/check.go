@@ -24,10 +24,9 @@ const (
 
 // Needs is what a gateway uses at the broker, apart from publishing.
 type Needs struct {
-	CommandFilter string // the topic filter of its commands; empty if it reads none
-	ViaProxy      bool   // Config.Dial uses a proxy
-	LiveFirst     bool   // the drain has drain.OrderLiveFirst
-	IsRandomID    bool   // Config.ClientID only stands in for the gateway's default one, so the broker can't be told to allow it
+	ViaProxy   bool // Config.Dial uses a proxy
+	LiveFirst  bool // the drain has drain.OrderLiveFirst
+	IsRandomID bool // Config.ClientID only stands in for the gateway's default one, so the broker can't be told to allow it
 }
 
 // Check connects to the broker with a clean session and a client id of its own, and does not need Run. It publishes nothing. It
@@ -63,9 +62,6 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	}
 	r.Findings = append(r.Findings, preflight.Finding{Result: preflight.Unknown, Subject: "permissions",
 		Text: fmt.Sprintf("whether the broker allows publishing to %s: MQTT shows that only for a message, and the check sends none", topics)})
-	if needs.CommandFilter != "" {
-		r.Findings = append(r.Findings, c.checkSubscription(needs.CommandFilter))
-	}
 	if c.version == packet.V311 {
 		r.Guarantee = "at-least-once, but only if the broker allows the topics: with MQTT 3.1.1, records that it denies are lost without notice. Duplicates are not marked."
 	}
@@ -137,33 +133,4 @@ func (c *conn) checkLimits(roundTrip time.Duration) []preflight.Finding {
 			Text: fmt.Sprintf("packets of up to %s bytes; a larger record goes to the dead-letter queue (quarantine)", human.Count(c.sizeMax))})
 	}
 	return findings
-}
-
-// checkSubscription subscribes to the commands. The site's own session gets them all the same.
-func (c *conn) checkSubscription(filter string) preflight.Finding {
-	const sendNoRetained packet.Options = 2 << 4
-	options := packet.Options(1) // QoS
-	if c.version == packet.V5 {
-		options |= sendNoRetained
-	}
-	subscribe := packet.Subscribe{PacketID: 1}
-	subscribe.Add(filter, options)
-	var ack packet.Suback
-	body, err := c.exchange(subscribe.AppendTo(nil, c.version), packet.TypeSuback)
-	if err == nil && (ack.Decode(c.version, body) != nil || len(ack.Reasons) != 1) {
-		err = fmt.Errorf("%w: its SUBACK is %.20x", client.ErrProtocol, body)
-	}
-	f := preflight.Finding{Result: preflight.Failed, Subject: "commands", Fix: fmt.Sprintf("allow this gateway to subscribe to %q with QoS 1 in the broker's ACL", filter)}
-	switch {
-	case err != nil:
-		f.Text = fmt.Sprintf("the subscription to %q fails: %s", filter, human.OneLine(err.Error()))
-	case packet.Reason(ack.Reasons[0]).Failed():
-		f.Text = fmt.Sprintf("the broker rejects the subscription to %q (%s)", filter, packet.Reason(ack.Reasons[0]))
-	case ack.Reasons[0] == 0:
-		f.Text = fmt.Sprintf("the broker grants only QoS 0 for %q, so it keeps no commands for the site", filter)
-	default:
-		f.Result, f.Fix = preflight.Unknown, ""
-		f.Text = fmt.Sprintf("whether the broker delivers %q: it accepts the subscription, but may apply its ACL to each message", filter)
-	}
-	return f
 }

@@ -78,7 +78,7 @@ func TestCheck(t *testing.T) {
 
 // distantBroker returns the settings for a broker in memory with a round trip of 600 ms, and a Receive Maximum of 20. It responds
 // to a subscription with suback.
-func distantBroker(suback packet.Reason) Config {
+func distantBroker() Config {
 	serve := func(nc net.Conn) {
 		defer nc.Close()
 		for in := packet.NewReader(nc, client.MaxResponseSize, nil); ; {
@@ -88,9 +88,8 @@ func distantBroker(suback packet.Reason) Config {
 			}
 			time.Sleep(600 * time.Millisecond)
 			nc.Write(map[packet.Type][]byte{
-				packet.TypeConnect:   connack(packet.V5, packet.Success, map[packet.Property]uint32{packet.ReceiveMaximum: 20}).packet,
-				packet.TypePingreq:   packet.AppendPingresp(nil),
-				packet.TypeSubscribe: {byte(packet.TypeSuback) << 4, 4, 0, 1, 0, byte(suback)},
+				packet.TypeConnect: connack(packet.V5, packet.Success, map[packet.Property]uint32{packet.ReceiveMaximum: 20}).packet,
+				packet.TypePingreq: packet.AppendPingresp(nil),
 			}[h.Type])
 		}
 	}
@@ -103,11 +102,8 @@ func distantBroker(suback packet.Reason) Config {
 
 func TestCheckOfDistantBroker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for suback, want := range map[packet.Reason]string{1: `unknown commands`, 0: `FAILED commands: .*QoS 0`, packet.NotAuthorized: `FAILED commands: .*rejects`} {
-			expectCheck(t, distantBroker(suback), Needs{CommandFilter: "orders/a/#"}, want,
-				`ok round trip: 600 ms`, `warning limits: 20 messages in flight.* 33 records/s.* fix: .*max_inflight_messages`)
-		}
-		blackHole := distantBroker(1)
+		expectCheck(t, distantBroker(), Needs{}, `ok round trip: 600 ms`, `warning limits: 20 messages in flight.* 33 records/s.* fix: .*max_inflight_messages`)
+		blackHole := distantBroker()
 		blackHole.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) { <-ctx.Done(); return nil, ctx.Err() }
 		expectCheck(t, blackHole, Needs{}, `FAILED connection: .*firewall`)
 	})

@@ -7,7 +7,7 @@
 // device has published. If that is not a valid topic, the record goes to prefix + stream + "/" + partition:
 // if the key is missing or empty, contains +, # or a control character, is too long, has too many levels, or
 // begins with $ without a prefix. Keys that begin with cistern.status/ don't become topics, either: these have
-// the reports of gateways, see [Sink.Post]. Only receipts of orders get topics that contain cistern-receipts/. The
+// the reports of gateways, see [Sink.Post]. The
 // payload is the value. It has the retain flag if the device set it: see [publisher.shouldRetain].
 //
 // In MQTT 5 the user properties have the rest of the record: its headers, cistern.time (ms since 1970),
@@ -72,5 +72,5 @@
 // All flows share one connection ([conn]). Each flow has a [queue] and a [publisher], which publishes its records in order
 // and waits for the answers. At most Window messages and [WindowBytesMax] bytes are unacknowledged.
 //
-// Reports have a second connection, if the broker allows one. Commands from the upstream have a third one: see [Sink.Resume].
+// Reports have a second connection, if the broker allows one.
 package mqttsink

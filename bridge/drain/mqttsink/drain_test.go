@@ -116,8 +116,6 @@ func TestTopics(t *testing.T) {
 		{strings.Repeat("x", 65535), "plant/s/3"},
 		{strings.Repeat("/", 200), "plant/s/3"},
 		{"$SYS/x", "plant/$SYS/x"},
-		{"cistern-receipts/plant/1", "plant/s/3"},
-		{"other-site/cistern-receipts/plant/1", "plant/s/3"},
 	} {
 		if got := s.topicOf(p, []byte(c.key)); got != c.want {
 			t.Errorf("key %.20q: got topic %.40q, want %q", c.key, got, c.want)

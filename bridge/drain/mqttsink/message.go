@@ -10,7 +10,6 @@ import (
 
 	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
@@ -55,14 +54,13 @@ func (p *publisher) drained(r *record, topic string, now time.Time) *packet.Publ
 }
 
 // isImplied reports whether a message says elsewhere what a header says: in its topic, or in the first part of its id.
-// Receipts keep the site, since their readers look for it.
 func (p *publisher) isImplied(h *batch.RecordHeader, topic string) bool {
 	cfg := &p.conn.sink.cfg
 	switch h.Key {
 	case mqttmessage.HeaderTopic:
 		return topic == cfg.Prefix+string(h.Value)
 	case mqttmessage.HeaderSite:
-		return string(h.Value) == cfg.Site && metadata.Origin(p.partition.Stream) != metadata.ReceiptsStream
+		return string(h.Value) == cfg.Site
 	}
 	return false
 }

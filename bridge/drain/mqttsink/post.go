@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/packet"
@@ -127,7 +128,7 @@ func (s *Sink) postConn(ctx context.Context) (*conn, error) {
 	case records == nil: // the broker is down, or rejects this gateway altogether
 	case exceedsSessions(err):
 		p.shared = records
-		s.fallbacks.Set(drain.OneConnection, "", "the broker rejects a second connection, so reports use the one for records; commands need one of their own")
+		s.fallbacks.Set(drain.OneConnection, "", "the broker rejects a second connection, so reports use the one for records")
 		return records, nil
 	case isRefusal && answers[refused.Reason].meaning != temporary, retry.HungUp(err):
 		err = &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("allow a second connection, with the client id %q: %w", p.sink.cfg.ClientID, err)}
@@ -172,4 +173,12 @@ func (p *posts) connect(ctx context.Context) (*conn, error) {
 	p.reading.Go(func() { end(c.watch()) })
 	p.conn = c
 	return c, nil
+}
+
+// withClientID returns a sink with the settings of s, for another connection. It is not run.
+func (s *Sink) withClientID(id string) *Sink {
+	own := &Sink{cfg: s.cfg, broker: s.broker, timing: s.timing}
+	own.cfg.ClientID, own.cfg.StateTopic = id, ""
+	own.uplink.Init(time.Now, s.cfg.Logger, drain.Uplink{})
+	return own
 }

@@ -14,10 +14,7 @@ const topicLevelsMax = 200 // with more levels Mosquitto closes the connection
 // topicOf returns the topic that a record is published to.
 func (s *Sink) topicOf(p metadata.PartitionID, key []byte) string {
 	if len(key) > 0 && !strings.HasPrefix(string(key), metadata.StatusStream+"/") { // these topics are for Post
-		topic := s.replaceSpaces(s.cfg.Prefix + string(key))
-		// The sender of an order trusts these topics. The key may also contain the prefix of another site.
-		isForged := strings.Contains(topic, metadata.ReceiptsStream+"/") && metadata.Origin(p.Stream) != metadata.ReceiptsStream
-		if isTopic(topic) && !isForged {
+		if topic := s.replaceSpaces(s.cfg.Prefix + string(key)); isTopic(topic) {
 			return topic
 		}
 	}

@@ -44,11 +44,15 @@ const (
 	HeaderTime     = "cistern.time"     // when the record was stored, in ms since 1970
 )
 
-// Headers of orders from the centre: see package downlink.
+// Headers of commands from upstream: see package downlink.
 const (
-	HeaderReceipt = "cistern.receipt" // the sender's id for the order; it asks for receipts, which have this header too
-	HeaderDevice  = "cistern.device"  // the client id whose deliveries get receipts; all if it is missing
-	HeaderOrder   = "cistern.order"   // the order's place at the centre; only the site sets it
+	HeaderReceipt = "cistern.receipt" // the sender's id for the command; it asks for receipts, which have this header too
+	HeaderDevice  = "cistern.device"  // see Command.Device
+
+	// Only the site sets these.
+	HeaderCommand = "cistern.command" // the command's id; MQTT 5 subscribers get it as a user property
+	HeaderAfter   = "cistern.after"   // see Command.After
+	HeaderOrder   = "cistern.order"   // the command's position upstream
 )
 
 // User properties of messages to an MQTT centre, beside the headers.

@@ -23,6 +23,7 @@ type Message struct {
 	ClockUnset bool      // that clock was not set: see batch.HeaderClock
 	Expires    time.Time // zero if it never expires
 	Properties packet.Properties
+	Command    *Command // nil unless the message is a command from upstream
 
 	// Partition and Offset are the place of the record. Partition is empty for messages without a
 	// record, such as $SYS.
@@ -50,8 +51,18 @@ func FromRecord(p metadata.PartitionID, r *batch.Record, topic string) *Message 
 		m.setHeader(r.Headers[i].Key, r.Headers[i].Value)
 		m.Size += headerOverhead + len(r.Headers[i].Key) + len(r.Headers[i].Value)
 	}
+	if p.Stream == metadata.OrdersStream { // in other streams, a Kafka client with the right to mirror could set these headers
+		m.setCommand(r)
+	}
 	m.SetExpires()
 	return m
+}
+
+func (m *Message) setCommand(r *batch.Record) {
+	if id := header(r, HeaderCommand); id != nil {
+		m.Command = &Command{Device: string(header(r, HeaderDevice)), After: ParseBarrier(string(header(r, HeaderAfter)))}
+		m.Properties.AddUser(HeaderCommand, string(id))
+	}
 }
 
 // SetExpires sets Expires from Time and the expiry interval. If the clock was unset, the interval

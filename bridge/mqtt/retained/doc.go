@@ -26,8 +26,9 @@
 // # Order
 //
 // Of two messages of one topic in one partition, the one with the higher offset is newer. Streams
-// with partitioner = "gateway" may have them in two partitions, and so may a topic that also gets
-// commands from upstream. Then the one with the later time is newer.
+// with partitioner = "gateway" may have them in two partitions. Then the one with the later time is
+// newer. A command from upstream is in another stream too, but its [message.Barrier] gives the order
+// without a clock.
 //
 // A leader may lose its connection to the site while it updates the table, and another gateway
 // leads. If the old updates arrive late, they replace newer messages. But each update begins with

@@ -18,7 +18,7 @@ import (
 //	1 kind · v partition · v offset · v time in ms since 1970 · v length · stream ·
 //	v length · client id, 0, address, 0, user · if kind is whole: the message as an MQTT 5 PUBLISH without its topic
 //
-// where v is a varint.
+// where v is a varint. The user of a command from upstream is followed by 0, its barrier, 0, its device.
 type value []byte
 
 // Kinds of values. Unknown kinds, of later versions, are ignored.
@@ -52,7 +52,11 @@ func encode(m *message.Message, kind byte) value {
 		p.flags |= expires
 	}
 	v := p.append(make([]byte, 0, 64+len(m.Client))) // without room for the payload, which only whole values have
-	v = appendText(v, m.Client+"\x00"+m.Holder.Address+"\x00"+m.Holder.User)
+	sender := m.Client + "\x00" + m.Holder.Address + "\x00" + m.Holder.User
+	if m.Command != nil {
+		sender += "\x00" + m.Command.After.String() + "\x00" + m.Command.Device
+	}
+	v = appendText(v, sender)
 	if kind != whole {
 		return v
 	}
@@ -96,14 +100,41 @@ func (v value) sender() (client string, h share.Holder, rest []byte) {
 	r := reader{rest}
 	client, h.Address, _ = strings.Cut(string(r.text()), "\x00")
 	h.Address, h.User, _ = strings.Cut(h.Address, "\x00")
+	h.User, _, _ = strings.Cut(h.User, "\x00")
 	return client, h, r.b
+}
+
+// command returns the fields of a command from upstream, or nil for another message.
+func (v value) command() *message.Command {
+	h, rest := v.header()
+	if h.partition.Stream != metadata.OrdersStream {
+		return nil
+	}
+	r := reader{rest}
+	fields := strings.Split(string(r.text()), "\x00")
+	if len(fields) < 5 {
+		return nil
+	}
+	return &message.Command{After: message.ParseBarrier(fields[3]), Device: fields[4]}
+}
+
+// follows reports whether v is a command that the site accepted after another message. ok is false if v is no command, or its
+// barrier does not tell.
+func (v value) follows(other valueHeader) (follows, ok bool) {
+	c := v.command()
+	if c == nil || v.isCarried() {
+		return false, false
+	}
+	barrier, ok := c.After.In(other.partition)
+	isBesideBarrier := other.flags&unstored != 0 && other.offset == barrier-1
+	return other.offset < barrier, ok && !isBesideBarrier
 }
 
 // withoutMessage returns a value of the kind inLog for the record of v.
 func (v value) withoutMessage() value {
 	p, _ := v.header()
 	_, h, _ := v.sender()
-	return encode(&message.Message{Partition: p.partition, Offset: p.offset, Time: time.UnixMilli(p.time), Holder: h}, inLog)
+	return encode(&message.Message{Partition: p.partition, Offset: p.offset, Time: time.UnixMilli(p.time), Holder: h, Command: v.command()}, inLog)
 }
 
 // reader reads the fields of a value. After an error b is nil, and all fields are zero.
@@ -139,6 +170,12 @@ func (v value) isNewer(old value) bool {
 	if a.partition == b.partition {
 		return a.offset > b.offset || a.offset == b.offset && a.flags&unstored != 0
 	}
+	if follows, ok := v.follows(b); ok {
+		return follows
+	}
+	if follows, ok := old.follows(a); ok {
+		return !follows
+	}
 	return a.time >= b.time
 }
 
@@ -164,7 +201,7 @@ func (v value) message(topic string) *message.Message {
 		return nil
 	}
 	m := &message.Message{Topic: topic, Client: client, Holder: holder, Payload: publish.Payload, QoS: publish.QoS, Retain: true,
-		Time: time.UnixMilli(p.time), ClockUnset: p.flags&clockUnset != 0, Properties: publish.Properties,
+		Time: time.UnixMilli(p.time), ClockUnset: p.flags&clockUnset != 0, Properties: publish.Properties, Command: v.command(),
 		Partition: p.partition, Offset: p.offset, Size: message.Overhead + len(topic) + len(v)}
 	if v.isUnstored() {
 		m.Partition, m.Offset = metadata.PartitionID{}, 0

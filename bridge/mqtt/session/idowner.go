@@ -65,8 +65,8 @@ func (d *Durable) findOwner(id string) (idOwner, bool) {
 	return stored, isStored
 }
 
-// sessionOwners returns the verified users that have a session with a client id in the table. It does not lock mu.
-func (d *Durable) sessionOwners(id string) (all []Owner) {
+// SessionOwners implements Registry. It reads the table, and does not lock mu.
+func (d *Durable) SessionOwners(id string) (all []Owner) {
 	if d.c.Table == nil {
 		return nil
 	}
@@ -86,7 +86,7 @@ func (d *Durable) IDOwner(id string) (Owner, bool) {
 	if ok {
 		return o.Owner, true
 	}
-	if all := d.sessionOwners(id); len(all) > 0 {
+	if all := d.SessionOwners(id); len(all) > 0 {
 		return all[0], true
 	}
 	return Owner{}, false
@@ -233,5 +233,5 @@ func (d *Durable) hasExpired(id string, o idOwner, now uint64) bool {
 		kept = regularKept
 	}
 	hasUser := func(session Owner) bool { return session.User == o.User }
-	return now >= o.At+ms(kept) && !slices.ContainsFunc(d.sessionOwners(id), hasUser)
+	return now >= o.At+ms(kept) && !slices.ContainsFunc(d.SessionOwners(id), hasUser)
 }

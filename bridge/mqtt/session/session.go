@@ -212,6 +212,8 @@ type Registry interface {
 	// IDOwner returns the owner of a client id. If none is registered, that is a verified user that has a session with the id.
 	// It does not block, and may be called with any lock held.
 	IDOwner(id string) (Owner, bool)
+	// SessionOwners returns the verified users that have a session with a client id. It does not block either.
+	SessionOwners(id string) []Owner
 	// Forget ends the sessions of all users with a client id at all gateways, drops their wills, and forgets the id's owner.
 	// It returns when that is on flash. No client with the id may be connected to this gateway.
 	Forget(ctx context.Context, id string) error

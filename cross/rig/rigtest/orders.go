@@ -14,14 +14,15 @@ import (
 
 	"cistern/bridge/downlink"
 	"cistern/cross/central"
+	"cistern/cross/rig"
 	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 )
 
 // OrdersTopic is the topic of a Desk at the centre, and DownlinkTOML the section of the gateways that read it.
 const (
-	OrdersTopic  = "cistern.orders.default"
-	DownlinkTOML = "[downlink]\ntopic = '" + OrdersTopic + "'\nallow = ['press/set']\n"
+	OrdersTopic  = "cistern.orders." + rig.CommandSite
+	DownlinkTOML = "[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['press/set']\n"
 )
 
 // Desk sends orders at a Kafka centre, and reads their receipts. The payload of an order is also its id.
@@ -57,7 +58,7 @@ func (d *Desk) Expect(id string, want downlink.State) {
 	d.t.Helper()
 	await.True(d.t, func() bool {
 		var got []downlink.State
-		_ = d.centre.Each(await.Context(d.t), metadata.ReceiptsStream, func(record central.Record) { // the topic may be in the making
+		_ = d.centre.Each(await.Context(d.t), metadata.ReceiptsStream+"."+rig.CommandSite, func(record central.Record) { // the topic may be in the making
 			var r downlink.Receipt
 			Must(d.t, json.Unmarshal(record.Value, &r))
 			if r.ID == id {
@@ -90,7 +91,7 @@ func ConnectPress(t *testing.T, address string, dial func(ctx context.Context, a
 	await.Value(t, connected.Done(), "CONNACK")
 	Must(t, connected.Error())
 	if !connected.SessionPresent() {
-		subscribed := p.client.Subscribe("press/+", 1, nil)
+		subscribed := p.client.Subscribe("press/set", 1, nil)
 		await.Value(t, subscribed.Done(), "SUBACK")
 		Must(t, subscribed.Error())
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"cistern/bridge/drain/sinktest"
-	"cistern/gossip/metadata"
 )
 
 // kafkaCentre is a Kafka broker in memory. It remembers producers, and refuses wrong sequence numbers.
@@ -29,7 +28,7 @@ func newCentre(s *site) *kafkaCentre {
 	c := &kafkaCentre{s: s}
 	var err error
 	c.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(c.network.Listen), kfake.MaxVersions(versions),
-		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, ordersTopic), kfake.SeedTopics(1, metadata.ReceiptsStream))
+		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, commandsTopic), kfake.SeedTopics(1, receiptsTopic))
 	c.must(err)
 	return c
 }

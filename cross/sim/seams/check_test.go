@@ -61,7 +61,7 @@ func (s *site) whyBusy() error {
 	if !s.isInSync() {
 		return fmt.Errorf("replicas are not in sync: %+v, %+v", image.Streams[s.stream.Name].Partitions, image.Streams[metadata.TablePrefix+tableName].Partitions)
 	}
-	errs := []error{s.whyOrdersWait()}
+	errs := []error{s.whyCommandsWait()}
 	for _, g := range s.gateways {
 		p := g.running()
 		if p == nil {

@@ -14,7 +14,8 @@
 // of gossip/invariant are on.
 //
 // A third of the seeds keep their records on small disks, which repack them. Half of the seeds have commands from the upstream.
-// A device must get each once and in order, or its sender a receipt with the reason.
+// These runs have the MQTT server too, with devices that move and fail, a logger, a local publisher, and clocks that are days wrong.
+// Each receipt is compared with what the device saw: see commands_test.go.
 //
 // Unlike in package sim, the parts run in their own goroutines. So a seed may need some attempts to repeat a violation, and
 // each violation saves the gateways' logs to a file.

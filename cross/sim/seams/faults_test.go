@@ -12,11 +12,12 @@ import (
 
 // Faults that the checks need to know.
 const (
-	lyingCard  = "blackout with a lying card"
-	tornFlush  = "power cut during a flush"
-	newCard    = "new card"
-	bitRot     = "bit rot in a packed file"
-	centreLost = "topic created again"
+	lyingCard        = "blackout with a lying card"
+	tornFlush        = "power cut during a flush"
+	newCard          = "new card"
+	bitRot           = "bit rot in a packed file"
+	commandsRestored = "commands from a backup"
+	centreLost       = "topic created again"
 )
 
 // fault is a kind of fault. inject returns the function that ends it, or nil if the fault is not possible now.
@@ -41,7 +42,7 @@ var faults = []fault{
 	{"failed flush", time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpSync, Fail: 1}) }},
 	{"leader moved", time.Second, (*site).moveLeader},
 	{centreLost, 15 * time.Second, (*site).loseCentre},
-	{"orders from a backup", 10 * time.Second, (*site).restoreOrders},
+	{commandsRestored, 10 * time.Second, (*site).restoreCommands},
 	{bitRot, time.Second, (*site).rot},
 	{"clean stop", 8 * time.Second, func(_ *site, g *gateway) func() { g.shutDown(); return g.boot }},
 }

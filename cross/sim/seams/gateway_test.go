@@ -18,6 +18,7 @@ import (
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
+	"cistern/bridge/mqtt"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -78,7 +79,8 @@ type process struct {
 	cursors    *centre.Cursors
 	orphans    *centre.Orphans
 	drain      *drain.Drainer
-	logs       *sitelog.Logs // nil without orders, like downlink
+	logs       *sitelog.Logs // nil without commands, like downlink and mqtt
+	mqtt       *mqtt.Server
 	downlink   *downlink.Downlink
 	parts      []func(context.Context) error
 
@@ -119,7 +121,7 @@ func (g *gateway) boot() {
 	if !s.isStandalone {
 		p.parts = append(p.parts, p.follow)
 	}
-	if s.hasOrders {
+	if s.hasCommands {
 		p.parts = append(p.parts, p.openDownlink(sink)...)
 	}
 	s.mu.Lock()
@@ -188,7 +190,7 @@ func (p *process) batchBytes() int {
 }
 
 func (p *process) openDrain() *kafkasink.Sink {
-	sink, err := kafkasink.New(kafkasink.Config{Client: p.centreLogin(), Logger: p.log})
+	sink, err := kafkasink.New(kafkasink.Config{Client: p.centreLogin(), Site: "site", Logger: p.log})
 	p.must(err)
 	cursors := centre.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, IsAlone: p.s.isStandalone, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },

@@ -26,7 +26,7 @@ type options struct {
 	stream          metadata.StreamConfig
 	flash           int64         // bytes of each card
 	delay           time.Duration // of a message, at most
-	hasOrders       bool
+	hasCommands     bool
 	isStandalone    bool // the only gateway has no [site]
 	hasStrictStream bool
 	hasBacklog      bool // a gateway brings one into the site
@@ -60,8 +60,8 @@ func randomOptions(seed uint64) options {
 			o.intervals[f.name] = ms(3000, 15000)
 		}
 	}
-	o.hasOrders = o.flash > 1<<20 && r.IntN(2) == 0 // a small card deletes orders that wait
-	if !o.hasOrders && r.IntN(4) > 0 {              // the records stay, and most of them only in packed files
+	o.hasCommands = o.flash > 1<<20 && r.IntN(2) == 0 // a small disk deletes local messages that wait
+	if !o.hasCommands && r.IntN(4) > 0 {              // the records stay, and most of them only in packed files
 		o.flash, c.RetentionTime = min(o.flash, 2<<20), time.Hour
 		if r.IntN(2) == 0 { // only one disk fails in a run
 			o.intervals[bitRot] = ms(1000, 5000)
@@ -94,7 +94,7 @@ type site struct {
 	quorum   quorum
 	centre   *kafkaCentre
 	ledger   ledger
-	desk     desk
+	traffic  traffic
 	log      *slog.Logger
 	running  sync.WaitGroup // all goroutines that close waits for
 
@@ -115,9 +115,8 @@ func run(t *testing.T, seed uint64) *site {
 
 	clients, stopClients := context.WithCancel(ctx)
 	s.startClients(clients)
-	if s.hasOrders {
-		s.desk.busy = make(chan struct{}, 1)
-		s.startOrders(ctx, clients)
+	if s.hasCommands {
+		s.startCommands(ctx, clients)
 	}
 	s.injectFaults()
 	time.AfterFunc(5*time.Second, stopClients)
@@ -131,7 +130,8 @@ func run(t *testing.T, seed uint64) *site {
 	}
 	s.checkReplicas()
 	s.check()
-	s.checkOrders()
+	s.checkCommandsWork()
+	s.checkCommands()
 	return s
 }
 
@@ -168,8 +168,8 @@ func (s *site) form(ctx context.Context) {
 
 func (s *site) streams() []metadata.StreamConfig {
 	streams := []metadata.StreamConfig{s.stream, table.Stream(tableName)}
-	if s.hasOrders {
-		streams = append(streams, s.orderStreams()...)
+	if s.hasCommands {
+		streams = append(streams, s.commandStreams()...)
 	}
 	if s.hasStrictStream {
 		streams = append(streams, s.strictConfig())

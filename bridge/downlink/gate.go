@@ -1,0 +1,587 @@
+package downlink
+
+import (
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/message"
+)
+
+// gate decides which commands one connection gets, and when. It implements mqtt.CommandGate; the connection's lock guards it.
+//
+// A subscriber reads the commands stream and the partitions of local messages independently. The gate merges them, for each
+// topic, by making one side wait:
+//
+//   - A command waits until the subscriber has reached its barrier in the other partitions.
+//   - A local message waits while a command on its topic is ahead of the subscriber, with a barrier at or below the message.
+//
+// These never wait for each other, since barriers only grow along the commands stream. Shared subscriptions are not ordered.
+type gate struct {
+	mqtt.CommandSubscriber
+	d      *Downlink
+	alarm  alarm
+	claims map[int64]*claim // by offset
+
+	commands stall // of the subscriber in the commands stream
+	messages stall // in a partition for which a command waits
+	retained stall // of a retained command for a new subscription
+	repeats  stall // since the first repeat had to wait; all other messages wait with them
+
+	dropped []droppedCommand
+
+	// Commands below these offsets are never delivered, since newer messages have overtaken them: on one topic, and on all.
+	overtaken    map[string]int64
+	allOvertaken int64
+	passed       int64 // the highest of these offsets
+	// newerFrom has, by topic, the first command that is newer than a local message which this connection has got.
+	newerFrom map[string]int64
+
+	newest newestMessages
+}
+
+const (
+	// stallTime is how long a message waits for a command that makes no progress, and the other way around. An election takes less.
+	stallTime = 5 * time.Second
+	// maxStallTime is how long the message waits if the table can't record that it overtakes the command.
+	maxStallTime = 30 * time.Second
+	// retainedStallTime is stallTime for a retained command, which holds up all messages of a new subscription.
+	retainedStallTime = 2 * time.Second
+	// claimsAhead is the number of commands on a topic that are claimed at a time, so that a burst doesn't take a commit for each.
+	claimsAhead = 64
+)
+
+// Allows implements mqtt.Commands.
+func (d *Downlink) Allows(topic string) bool { return d.c.Allows(topic) }
+
+// isForbidden reports whether allow in [downlink] has changed, and no longer covers a stored command. A gateway without [downlink]
+// relies on the one that has read the command.
+func (d *Downlink) isForbidden(topic string) bool { return d.c.Source != nil && !d.c.Allows(topic) }
+
+// NewGate implements mqtt.Commands.
+func (d *Downlink) NewGate(s mqtt.CommandSubscriber) mqtt.CommandGate {
+	return &gate{CommandSubscriber: s, d: d, alarm: alarm{ring: s.Resume}}
+}
+
+// Admit implements mqtt.CommandGate.
+func (g *gate) Admit(m *message.Message, d fanout.Delivery) mqtt.Admission {
+	if d.Retained && g.newest.supersedes(m) {
+		return mqtt.Admission{}
+	}
+	return g.noteAdmitted(g.admit(m, d), d)
+}
+
+// noteAdmitted notes the message of an admission, if it is from a log and its topic has had commands. It returns a.
+func (g *gate) noteAdmitted(a mqtt.Admission, d fanout.Delivery) mqtt.Admission {
+	if m := a.Message; m != nil && !d.Retained {
+		if m.Command != nil || g.d.index.has(m.Topic) {
+			g.newest.note(m)
+		}
+	}
+	return a
+}
+
+func (g *gate) admit(m *message.Message, d fanout.Delivery) mqtt.Admission {
+	switch isOrdered := !d.Retained && d.Share == nil; {
+	case m.Command == nil && isOrdered:
+		if waited, mustWait := g.followsDropped(m); mustWait {
+			return g.wait(waited)
+		}
+		if p, reads := g.Progress(commandsPartition); reads {
+			return g.admitMessage(m, d, p)
+		}
+	case m.Command == nil:
+	case d.Retained:
+		return g.admitRetained(m, d)
+	default:
+		return g.admitCommand(m, d, isOrdered)
+	}
+	return mqtt.Admission{Message: m}
+}
+
+// AdmitRepeat implements mqtt.CommandGate. Repeats are sent in their original order, before all other messages.
+func (g *gate) AdmitRepeat(m *message.Message, d fanout.Delivery) mqtt.Admission {
+	return g.noteAdmitted(g.admitRepeat(m, d), d)
+}
+
+func (g *gate) admitRepeat(m *message.Message, d fanout.Delivery) mqtt.Admission {
+	if m.Command == nil {
+		if _, mustWait := g.followsDropped(m); mustWait {
+			return mqtt.Admission{MustWait: true}
+		}
+		entries, _ := g.d.index.from(m.Topic, 0, math.MaxInt)
+		return g.admitOlder(m, d, entries)
+	}
+	if d.Retain && m.IsState() {
+		return g.admitRetained(m, d)
+	}
+	a := g.admitCommand(m, d, false)
+	if !a.MustWait || g.repeats.at(0) < stallTime {
+		return a
+	}
+	if g.mayReject(m.Topic, m.Command.Device, d) {
+		g.reject(m.Offset, notRepeated)
+		g.dropped = append(g.dropped, droppedCommand{m.Topic, m.Offset})
+	}
+	return g.skip(m)
+}
+
+// droppedCommand is an unacknowledged command that could not be repeated in time.
+type droppedCommand struct {
+	topic  string
+	offset int64
+}
+
+// followsDropped reports whether a local message has to wait until the table says that a dropped command is withdrawn. Otherwise
+// another gateway could still repeat the command, from an older state of the session.
+func (g *gate) followsDropped(m *message.Message) (waited time.Duration, mustWait bool) {
+	if len(g.dropped) == 0 {
+		return 0, false
+	}
+	waited = g.repeats.at(0)
+	g.dropped = slices.DeleteFunc(g.dropped, func(c droppedCommand) bool {
+		isNoted, isWritten := g.d.isWithdrawn(c.offset)
+		return isWritten || !isNoted || waited >= maxStallTime
+	})
+	isOnTopic := slices.ContainsFunc(g.dropped, func(c droppedCommand) bool { return c.topic == m.Topic })
+	return waited - stallTime, isOnTopic && hasRecord(m)
+}
+
+// hasRecord reports whether a message is in a log. One that is not may never be offered again, so it can't wait for long.
+func hasRecord(m *message.Message) bool { return m.Partition.Stream != "" }
+
+// NoteFull implements mqtt.CommandGate.
+func (g *gate) NoteFull() { g.commands, g.messages, g.retained = stall{}, stall{}, stall{} }
+
+// Close implements mqtt.CommandGate.
+func (g *gate) Close() {
+	g.alarm.close()
+	for _, c := range g.claims {
+		c.Release()
+	}
+}
+
+// admitCommand decides on a command from the stream.
+func (g *gate) admitCommand(m *message.Message, d fanout.Delivery, isOrdered bool) mqtt.Admission {
+	isAddressee := mqtt.IsAddressee(m.Command.Device, g.Client, d.IsExact)
+	if d.IsExact && !isAddressee {
+		return g.skip(m)
+	}
+	if g.d.isForbidden(m.Topic) {
+		return g.drop(m, d, notAllowed)
+	}
+	if isOrdered {
+		if waited, ok := g.hasReached(m.Command.After); !ok {
+			return g.wait(waited)
+		}
+	}
+	if g.isOvertakenHere(m) {
+		return g.drop(m, d, heldUp)
+	}
+
+	// The order of these three reads matters: see "One state" in the package's comment. The ledger deletes a note only after it
+	// has changed the entry.
+	c := g.claims[m.Offset]
+	isClaimed := c != nil && c.isVisible()
+	isNoted, isWritten := g.d.isWithdrawn(m.Offset)
+	e, isBooked := g.lookUp(m.Offset)
+
+	by := g.receiver(d)
+	switch {
+	case isWritten, e != nil && e.Withdrawn != "":
+		return g.skip(m)
+	case isNoted: // skipping it now would let the newer message through
+		return g.wait(g.commands.at(m.Offset))
+	}
+	needsClaim := isAddressee && (!isBooked || e != nil && e.isOpen())
+	if isAddressee && !needsClaim && !g.getsSettled(m, e, by) {
+		return g.skip(m)
+	}
+	if isOrdered && e != nil && g.hasLostSuccessor(e) {
+		return g.drop(m, d, successorDeleted)
+	}
+	local, isKnown := g.withLocalExpiry(m)
+	switch {
+	case !isKnown && !needsClaim && m.Offset < g.passed:
+		return g.skip(m) // so that the session is saved behind the overtaken copies, of which only this gate knows
+	case !isKnown:
+		g.d.noteTimeWanted()
+		return g.wait(g.commands.at(m.Offset))
+	case local.Expired(time.Now()):
+		if needsClaim { // the ledger's clock may be a little behind, and it would then miss the addressee
+			g.d.claims.putNote(noteKey(m.Offset, withdrawnName), &note{Kind: noteWithdrawn, State: Expired, Reason: expiryPassed})
+		}
+		return g.skip(m)
+	case needsClaim && c == nil:
+		c = g.claim(m, d, by)
+		isClaimed = c != nil && c.isFree
+	}
+	switch {
+	case needsClaim && (!isBooked || !isClaimed):
+		return g.wait(max(g.commands.at(m.Offset), claimPause))
+	case !isBooked:
+		return g.wait(g.commands.at(m.Offset))
+	case needsClaim:
+		return mqtt.Admission{Message: local, Claim: c}
+	}
+	g.release(m.Offset)
+	return mqtt.Admission{Message: local}
+}
+
+// claimPause makes a gate check rarely while it waits for a claim, since the table wakes it.
+const claimPause = 500 * time.Millisecond
+
+// getsSettled reports whether an addressee gets a command that has its final state. e is nil if that is forgotten.
+func (g *gate) getsSettled(m *message.Message, e *entry, by receiver) bool {
+	switch {
+	case e == nil:
+		return false
+	case e.By.is(by):
+		// The session is older than the acknowledgment. If it has just repeated an older message, since this gateway did not know
+		// of the acknowledgment yet, the device must not end on that message.
+		later, _ := g.d.index.from(m.Topic, m.Offset+1, math.MaxInt)
+		isLast := !slices.ContainsFunc(later, func(e *entry) bool { return e.isDeliveredTo(by) })
+		return e.State == Delivered && isLast && g.hasGotOlder(m.Topic, m.Offset)
+	}
+	return e.Device == "" || e.By.Client == by.Client // another subscriber of exactly this topic, or another user with this id
+}
+
+// admitRetained decides on a retained command for a new subscription. It is delivered whatever its state, as MQTT requires.
+func (g *gate) admitRetained(m *message.Message, d fanout.Delivery) mqtt.Admission {
+	if g.d.index.isStale(m.Offset) || g.d.isForbidden(m.Topic) {
+		return g.skip(m)
+	}
+	isAddressee := mqtt.IsAddressee(m.Command.Device, g.Client, d.IsExact)
+	local, isKnown := g.withLocalExpiry(m)
+	if !isKnown {
+		g.d.noteTimeWanted()
+	}
+	if d.IsExact && !isAddressee || !isKnown || local.Expired(time.Now()) {
+		return g.skip(m)
+	}
+	c := g.claims[m.Offset]
+	isClaimed := c != nil && c.isVisible()
+	e, isBooked := g.lookUp(m.Offset)
+	if e != nil && e.Withdrawn != "" && !m.IsState() {
+		return g.skip(m)
+	}
+	isPending := !isBooked || e != nil && e.State == Pending
+	if !isAddressee || !isPending {
+		g.release(m.Offset)
+		return mqtt.Admission{Message: local}
+	}
+	if c == nil {
+		c = g.claim(m, d, g.receiver(d))
+	}
+	switch waited := g.retained.at(m.Offset); {
+	case c != nil && c.isFree, isClaimed && isBooked:
+		g.retained = stall{}
+		return mqtt.Admission{Message: local, Claim: c}
+	case m.IsState(): // the table has no room for its outcome
+		return mqtt.Admission{Message: local}
+	case waited < retainedStallTime:
+		return g.wait(waited)
+	}
+	g.retained = stall{}
+	return g.skip(m)
+}
+
+// admitMessage decides on a local message on a topic that commands may have. p is the subscriber's progress in the commands stream.
+func (g *gate) admitMessage(m *message.Message, d fanout.Delivery, p fanout.Progress) mqtt.Admission {
+	next, end := p.Next, p.End
+	if log := g.d.c.Store.Log(commandsPartition); log != nil { // it has records before it knows that they are committed
+		end = max(end, log.EndOffset())
+	}
+	from := max(next, g.allOvertaken, g.overtaken[m.Topic])
+	entries, booked := g.d.index.from(m.Topic, from, math.MaxInt)
+	var older []*entry
+	for _, e := range entries {
+		if e.Withdrawn == "" && precedes(e, m) {
+			older = append(older, e)
+		}
+	}
+	// A command whose entry has not arrived here may be older too. Its sender may have its receipt already.
+	hasUnbooked := max(from, booked) < end
+	if len(older) > 0 || hasUnbooked {
+		waited := g.commands.at(next)
+		if waited < stallTime {
+			return g.wait(waited)
+		}
+		canWait := hasRecord(m) && waited < maxStallTime
+		if isRecorded := g.withdraw(older, d) && !hasUnbooked; !isRecorded && canWait {
+			return g.wait(waited - stallTime)
+		}
+		if hasUnbooked {
+			g.allOvertaken = end
+		}
+		g.overtake(older)
+		g.alarm.set(0)
+	}
+	if next >= max(end, booked) {
+		g.commands, g.overtaken = stall{}, nil
+	}
+	return g.admitOlder(m, d, entries)
+}
+
+// precedes reports whether the site accepted a command before a local message. A message without a record was published just now.
+func precedes(e *entry, m *message.Message) bool {
+	if !hasRecord(m) {
+		return true
+	}
+	barrier, ok := e.barrier.In(m.Partition)
+	return ok && barrier <= m.Offset
+}
+
+// admitOlder admits a local message, unless the client has already acknowledged a newer one of these commands. That happens when a
+// session continues from an earlier state after a crash. The command is not repeated, so the older message would be the last one.
+func (g *gate) admitOlder(m *message.Message, d fanout.Delivery, commands []*entry) mqtt.Admission {
+	first := int64(math.MaxInt64)
+	for _, e := range commands {
+		if barrier, ok := e.barrier.In(m.Partition); !ok || barrier <= m.Offset {
+			continue
+		}
+		if e.isDeliveredTo(g.receiver(d)) && !g.hasGotOlder(m.Topic, e.offset) {
+			return mqtt.Admission{}
+		}
+		if mqtt.IsAddressee(e.Device, g.Client, d.IsExact) {
+			first = min(first, e.offset)
+		}
+	}
+	if first < math.MaxInt64 && !g.hasGotOlder(m.Topic, first) {
+		if g.newerFrom == nil {
+			g.newerFrom = map[string]int64{}
+		}
+		g.newerFrom[m.Topic] = first
+	}
+	return mqtt.Admission{Message: m}
+}
+
+// hasGotOlder reports whether this connection has got a local message that is older than the command with a topic and an offset.
+func (g *gate) hasGotOlder(topic string, offset int64) bool {
+	from, ok := g.newerFrom[topic]
+	return ok && from <= offset
+}
+
+// withdraw reports that a message is about to overtake the commands for this client. It returns true once that is in the table, so
+// that no other gateway delivers them.
+func (g *gate) withdraw(older []*entry, d fanout.Delivery) (isWritten bool) {
+	isWritten = true
+	for _, e := range older {
+		if !e.isOpen() || !g.mayReject(e.Topic, e.Device, d) {
+			continue
+		}
+		isNoted, isInTable := g.d.isWithdrawn(e.offset)
+		if !isNoted {
+			g.reject(e.offset, heldUp)
+		}
+		isWritten = isWritten && isInTable
+	}
+	return isWritten
+}
+
+// overtake lets a message pass older commands on its topic, which this connection will then never get.
+func (g *gate) overtake(older []*entry) {
+	for _, e := range older {
+		if g.overtaken == nil {
+			g.overtaken = map[string]int64{}
+		}
+		g.overtaken[e.Topic], g.passed = e.offset+1, max(g.passed, e.offset+1)
+	}
+}
+
+func (g *gate) isOvertakenHere(m *message.Message) bool {
+	return m.Offset < max(g.allOvertaken, g.overtaken[m.Topic])
+}
+
+// Reasons for reject.
+const (
+	heldUp           = "it was held up, and a newer message on its topic has reached the device first"
+	notRepeated      = "it could not be repeated when the device came back"
+	notAllowed       = "its topic matches no filter of allow in [downlink]"
+	successorDeleted = "a newer message on its topic was deleted before the device came back, so the device would have ended on the older one"
+)
+
+// hasLostSuccessor reports whether the subscriber can't get the local message that follows a command: see successor.go.
+func (g *gate) hasLostSuccessor(e *entry) bool {
+	for _, at := range message.ParseBarrier(e.Successor) {
+		if p, reads := g.Progress(at.Partition); reads && at.Offset < p.Start {
+			return true
+		}
+	}
+	return false
+}
+
+// drop skips a command, and withdraws it if that is up to this client.
+func (g *gate) drop(m *message.Message, d fanout.Delivery, reason string) mqtt.Admission {
+	e, isBooked := g.lookUp(m.Offset)
+	isOpen := !isBooked || e != nil && e.isOpen()
+	if isOpen && g.mayReject(m.Topic, m.Command.Device, d) {
+		g.reject(m.Offset, reason)
+	}
+	return g.skip(m)
+}
+
+// reject withdraws a command. The note outlasts the connection, whose session may not be saved behind the command.
+func (g *gate) reject(offset int64, reason string) {
+	g.release(offset)
+	g.d.claims.putNote(noteKey(offset, withdrawnName), &note{Kind: noteWithdrawn, State: Rejected, Reason: reason})
+}
+
+// hasReached reports whether the subscriber was offered all local messages below a barrier. Otherwise it returns for how long it
+// has made no progress.
+func (g *gate) hasReached(barrier message.Barrier) (waited time.Duration, ok bool) {
+	var missing int64
+	isLive := true
+	for _, at := range barrier {
+		if p, reads := g.Progress(at.Partition); reads && p.Next < at.Offset {
+			missing, isLive = missing+at.Offset-p.Next, isLive && p.IsLive
+		}
+	}
+	if missing == 0 {
+		g.messages = stall{}
+		return 0, true
+	}
+	waited = g.messages.at(missing)
+	if waited == 0 {
+		g.commands = stall{}
+	}
+	// A subscriber that is behind has to catch up, however long that takes. One that is at the end of the partitions may wait for
+	// records that an unclean election has removed.
+	return waited, isLive && waited >= stallTime
+}
+
+// mayReject reports whether this client is certainly an addressee of a command. Otherwise it must not keep that from the others.
+func (g *gate) mayReject(topic, device string, d fanout.Delivery) bool {
+	if !mqtt.IsAddressee(device, g.Client, d.IsExact) {
+		return false
+	}
+	_, hasRival := g.Rival(topic)
+	return !hasRival
+}
+
+func (g *gate) receiver(d fanout.Delivery) receiver {
+	r := receiver{Client: g.Client, User: g.User}
+	if d.Share != nil {
+		r.Group = d.Share.Name()
+	}
+	return r
+}
+
+// lookUp returns a command's entry. It is nil if the ledger has not booked the command yet, or has forgotten it.
+func (g *gate) lookUp(offset int64) (e *entry, isBooked bool) {
+	if e = g.d.entry(offset); e != nil {
+		return e, true
+	}
+	if c, _ := g.d.checkpoint(); offset >= c.Next {
+		return nil, false
+	}
+	return g.d.entry(offset), true // it may have arrived with the checkpoint
+}
+
+// withLocalExpiry returns a command with its expiry by this gateway's monotonic clock. isKnown is false if it has an expiry, and
+// the site doesn't know the time.
+func (g *gate) withLocalExpiry(m *message.Message) (local *message.Message, isKnown bool) {
+	if m.Expires.IsZero() {
+		return m, true
+	}
+	now, source := g.d.now()
+	rest := min(m.Expires.Sub(now), m.Expires.Sub(m.Time))
+	return m.WithExpires(time.Now().Add(rest)), source != NoTime
+}
+
+// claim claims a command, and the next ones on its topic. It returns nil while the table has no room.
+func (g *gate) claim(m *message.Message, d fanout.Delivery, by receiver) *claim {
+	if !g.d.hasRoomForNotes() {
+		return nil
+	}
+	if g.claims == nil {
+		g.claims = map[int64]*claim{}
+	}
+	if d.Share == nil && !d.Retained {
+		ahead, _ := g.d.index.from(m.Topic, m.Offset+1, claimsAhead-1)
+		for _, e := range ahead {
+			isWanted := e.isOpen() && !e.isState() && mqtt.IsAddressee(e.Device, g.Client, d.IsExact)
+			if isWanted && g.claims[e.offset] == nil {
+				g.newClaim(m.Topic, e.offset, by, false)
+			}
+		}
+	}
+	return g.newClaim(m.Topic, m.Offset, by, m.IsState())
+}
+
+// release gives up the claim on a command, unless it has been used.
+func (g *gate) release(offset int64) {
+	if c := g.claims[offset]; c != nil && !c.isSent() {
+		c.Release()
+	}
+}
+
+func (g *gate) skip(m *message.Message) mqtt.Admission {
+	g.release(m.Offset)
+	return mqtt.Admission{}
+}
+
+// wait has the message offered again: the sooner, the shorter it has waited. Each offer reads its batch from the log.
+func (g *gate) wait(waited time.Duration) mqtt.Admission {
+	g.alarm.set(min(max(waited/4, 5*time.Millisecond), 2*time.Second))
+	return mqtt.Admission{MustWait: true}
+}
+
+// stall measures for how long a position has not changed.
+type stall struct {
+	position int64
+	since    time.Time
+}
+
+// at notes the current position, and returns 0 if it is a new one.
+func (s *stall) at(position int64) time.Duration {
+	if s.since.IsZero() || s.position != position {
+		*s = stall{position, time.Now()}
+		return 0
+	}
+	return max(1, time.Since(s.since))
+}
+
+// alarm resumes a subscriber that waits. Any goroutine may use it.
+type alarm struct {
+	mu    sync.Mutex
+	ring  func() // nil after close
+	timer *time.Timer
+	due   time.Time // zero unless it is set
+}
+
+// set makes the alarm ring after a pause at the latest.
+func (a *alarm) set(pause time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	due := time.Now().Add(pause)
+	switch {
+	case a.timer == nil:
+		a.timer, a.due = time.AfterFunc(pause, a.ringIfSet), due
+	case a.due.IsZero() || due.Before(a.due):
+		a.timer.Reset(pause)
+		a.due = due
+	}
+}
+
+func (a *alarm) ringIfSet() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.ring != nil && !a.due.IsZero() {
+		a.due = time.Time{}
+		a.timer.Stop()
+		a.ring()
+	}
+}
+
+func (a *alarm) close() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.ring = nil
+	if a.timer != nil {
+		a.timer.Stop()
+	}
+}

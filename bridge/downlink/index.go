@@ -1,0 +1,155 @@
+package downlink
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/retry"
+)
+
+// index has the table's entries by topic, so that a gate can find the commands around a local message. It lags behind the table
+// by a moment.
+type index struct {
+	moved retry.Watchers // woken when there is a new checkpoint
+
+	mu       sync.RWMutex
+	next     int64 // checkpoint.Next; the index has all entries below it
+	unpinned int64 // checkpoint.Unpinned
+	stale    int64 // checkpoint.Stale
+	topics   map[int64]string
+	byTopic  map[string][]*entry // sorted by offset; the entries never change
+	fresh    []int64             // open commands that noteAwaited has not seen yet
+}
+
+// followTable keeps the index up to date, and wakes whoever waits for a change of the table, until ctx ends.
+func (d *Downlink) followTable(ctx context.Context) {
+	for key := range d.c.Table.Changes(ctx) {
+		if offset, ok := offsetOf(key, entryPrefix); ok {
+			e := d.entry(offset)
+			d.index.set(offset, e)
+			d.claims.noteEntry(offset, e)
+		}
+		if offset, ok := offsetOf(key, notePrefix); ok {
+			d.claims.resume(offset)
+			retry.Wake(d.ledgerWork)
+		}
+		switch {
+		case key == checkpointKey:
+			d.followCheckpoint()
+		case strings.HasPrefix(key, timePrefix):
+			retry.Wake(d.clock.work)
+		}
+	}
+}
+
+// followCheckpoint moves the index to the table's checkpoint. Table.Changes has no order, so it reads the new entries itself.
+func (d *Downlink) followCheckpoint() {
+	c, err := d.checkpoint()
+	if err != nil {
+		return // the ledger and the reader report it
+	}
+	const maxLookups = 4096 // beyond this, reading all entries is faster
+	if from := d.index.end(); c.Next-from > maxLookups {
+		for key, value := range d.c.Table.Range(entryPrefix) {
+			offset, _ := offsetOf(key, entryPrefix)
+			d.index.set(offset, decodeEntry(offset, value))
+		}
+	} else {
+		for offset := from; offset < c.Next; offset++ {
+			d.index.set(offset, d.entry(offset))
+		}
+	}
+	d.index.mu.Lock()
+	d.index.next, d.index.unpinned, d.index.stale = c.Next, c.Unpinned, c.Stale
+	d.index.mu.Unlock()
+	d.pin()
+	d.index.moved.Wake()
+}
+
+// pin keeps the records of pending commands in this gateway's replica, and those that have no entry yet.
+func (d *Downlink) pin() {
+	log := d.c.Store.Log(commandsPartition)
+	if log == nil || d.c.Source == nil && !d.c.Table.Exists() {
+		return
+	}
+	d.index.mu.RLock()
+	defer d.index.mu.RUnlock()
+	log.Pin(d.index.unpinned)
+}
+
+// set replaces the entry with an offset. e is nil if there is none.
+func (x *index) set(offset int64, e *entry) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	topic, isKnown := x.topics[offset]
+	if isKnown {
+		all := x.byTopic[topic]
+		i := firstFrom(all, offset)
+		if e != nil && e.Topic == topic && e.After == all[i].After {
+			e.barrier, all[i] = all[i].barrier, e
+			return
+		}
+		x.byTopic[topic] = slices.Delete(all, i, i+1)
+		delete(x.topics, offset)
+		if len(all) == 1 {
+			delete(x.byTopic, topic)
+		}
+	}
+	if e == nil || e.StoredAt == 0 {
+		return
+	}
+	e.barrier = message.ParseBarrier(e.After)
+	all := x.byTopic[e.Topic]
+	x.topics[offset], x.byTopic[e.Topic] = e.Topic, slices.Insert(all, firstFrom(all, offset), e)
+	if e.isOpen() && !e.Retain {
+		x.fresh = append(x.fresh, offset)
+	}
+}
+
+// firstFrom returns the index of the first entry with at least this offset.
+func firstFrom(sorted []*entry, offset int64) int {
+	i, _ := slices.BinarySearchFunc(sorted, offset, func(e *entry, offset int64) int { return cmp.Compare(e.offset, offset) })
+	return i
+}
+
+// end returns the offset below which all commands have their entries.
+func (x *index) end() int64 {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	return x.next
+}
+
+// isStale reports whether a retained command is from an old image of the disk.
+func (x *index) isStale(offset int64) bool {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	return offset < x.stale
+}
+
+// has reports whether the index has a command on a topic.
+func (x *index) has(topic string) bool {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	return len(x.byTopic[topic]) > 0
+}
+
+// from returns at most n commands on a topic, from an offset on, and the result of end.
+func (x *index) from(topic string, offset int64, n int) (entries []*entry, end int64) {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	all := x.byTopic[topic]
+	all = all[firstFrom(all, offset):]
+	return slices.Clone(all[:min(n, len(all))]), x.next
+}
+
+// takeFresh returns the commands that have become open since the last call.
+func (x *index) takeFresh() (offsets []int64) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	offsets, x.fresh = x.fresh, nil
+	return offsets
+}

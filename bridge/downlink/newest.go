@@ -1,0 +1,55 @@
+package downlink
+
+import (
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/metadata"
+)
+
+// A device that resumes its session and subscribes again gets its backlog and the retained messages side by side. So a retained
+// "run" could follow the newer "stop" from the backlog. A gate drops such a retained message.
+
+// maxNewestTopics limits newestMessages. A device has a few topics; only an observer gets to this.
+const maxNewestTopics = 256
+
+// newestMessages has the place of the last message that a connection has got on each topic. The zero value is empty.
+type newestMessages struct {
+	byTopic map[string]place
+}
+
+// place is the position of a message among the commands and the local messages of its topic.
+type place struct {
+	partition metadata.PartitionID // zero for a message without a record
+	offset    int64
+	barrier   message.Barrier // of a command
+}
+
+func (n *newestMessages) note(m *message.Message) {
+	if _, isKnown := n.byTopic[m.Topic]; !isKnown && len(n.byTopic) >= maxNewestTopics {
+		return
+	}
+	if n.byTopic == nil {
+		n.byTopic = map[string]place{}
+	}
+	p := place{partition: m.Partition, offset: m.Offset}
+	if m.Command != nil {
+		p.barrier = m.Command.After
+	}
+	n.byTopic[m.Topic] = p
+}
+
+// supersedes reports whether the connection has got a message that is newer than a retained one. Two local messages are left to
+// MQTT's rules.
+func (n *newestMessages) supersedes(retained *message.Message) bool {
+	got, ok := n.byTopic[retained.Topic]
+	switch {
+	case !ok:
+		return false
+	case retained.Command == nil:
+		barrier, ok := got.barrier.In(retained.Partition)
+		return ok && retained.Offset < barrier
+	case got.partition == commandsPartition:
+		return retained.Offset < got.offset
+	}
+	barrier, ok := retained.Command.After.In(got.partition)
+	return ok && barrier <= got.offset
+}

@@ -1,0 +1,144 @@
+package downlink
+
+import (
+	"sync"
+	"time"
+)
+
+// Status is the state of the downlink, as `cistern status --json` shows it.
+type Status struct {
+	// Of the site.
+	Counts
+	LastRejection *Event `json:"last_rejection,omitempty"`
+	LastFailure   *Event `json:"last_failure,omitempty"`   // a command has expired, or was sent and not acknowledged
+	LastHeldBack  *Event `json:"last_held_back,omitempty"` // the site could not prove that commands are new
+	LastGap       *Event `json:"last_gap,omitempty"`
+
+	// Of this gateway.
+	IsReading      bool    `json:"reading"`
+	Error          string  `json:"error,omitempty"` // why it does not read, although it is its turn
+	FailingSeconds float64 `json:"failing_seconds,omitempty"`
+	AwaitsTime     bool    `json:"awaits_time,omitempty"`  // a command waits, since the time is not known
+	HasNamesake    bool    `json:"has_namesake,omitempty"` // another site with this name has read the commands in the last hour
+	Stalled        string  `json:"stalled,omitempty"`      // the write that has been waiting longest, if any
+	StalledSeconds float64 `json:"stalled_seconds,omitempty"`
+}
+
+// Counts are numbers of commands, since the site has read its first one.
+type Counts struct {
+	Stored  int64 `json:"stored"`                    // accepted for a device, whatever became of them
+	Pending int64 `json:"pending" msgpack:"Waiting"` // now
+
+	// By final state, including the commands that were not accepted.
+	Delivered int64 `json:"delivered"`
+	Expired   int64 `json:"expired"`
+	Rejected  int64 `json:"rejected" msgpack:"Refused"`
+	Unknown   int64 `json:"unknown"`
+
+	HeldBack int64 `json:"held_back"` // those of Unknown that the site could not prove to be new
+}
+
+func (c *Counts) add(final State) {
+	switch final {
+	case Delivered:
+		c.Delivered++
+	case Expired:
+		c.Expired++
+	case Rejected:
+		c.Rejected++
+	case Unknown:
+		c.Unknown++
+	}
+}
+
+// Event is something that the operator should know of.
+type Event struct {
+	Text       string  `json:"text"`
+	At         int64   `json:"-"` // ms since 1970
+	AgeSeconds float64 `json:"age_seconds" msgpack:"-"`
+}
+
+// Status returns the state of the downlink, or nil if there is no Source.
+func (d *Downlink) Status() *Status {
+	if d.c.Source == nil {
+		return nil
+	}
+	c, _ := d.checkpoint() // the reader reports the error
+	s := &Status{Counts: c.Counts, LastRejection: c.LastRejection, LastFailure: c.LastFailure, LastHeldBack: c.LastHeldBack, LastGap: c.LastGap}
+	now, source := d.now()
+	for _, e := range []*Event{s.LastRejection, s.LastFailure, s.LastHeldBack, s.LastGap} {
+		if e != nil {
+			e.AgeSeconds = now.Sub(time.UnixMilli(e.At)).Abs().Seconds()
+		}
+	}
+	s.Stalled, s.StalledSeconds = d.stalls.longest()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	s.IsReading = d.isReading
+	s.AwaitsTime = source == NoTime && time.Since(d.timeWantedAt) < time.Minute
+	s.HasNamesake = time.Since(d.namesakeAt) < time.Hour
+	if d.err != nil {
+		s.Error, s.FailingSeconds = d.err.Error(), time.Since(d.failingSince).Seconds()
+	}
+	return s
+}
+
+// noteTimeWanted is called when a command has to wait for the time.
+func (d *Downlink) noteTimeWanted() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.timeWantedAt = time.Now()
+}
+
+// The writes that can stall, as Status.Stalled names them.
+const (
+	stalledNotes    = "this gateway can't record deliveries"
+	stalledLedger   = "the states of commands can't be stored"
+	stalledReceipts = "delivery receipts can't be stored"
+)
+
+// stalls has the writes that have begun, and not succeeded yet.
+type stalls struct {
+	mu  sync.Mutex
+	all map[string]stalledWrite
+}
+
+type stalledWrite struct {
+	since time.Time
+	err   error // of the last attempt, or nil
+}
+
+// set notes that a write begins, or has failed with err.
+func (s *stalls) set(what string, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	w, isKnown := s.all[what]
+	if !isKnown {
+		w.since = time.Now()
+	}
+	if err != nil {
+		w.err = err
+	}
+	s.all[what] = w
+}
+
+func (s *stalls) clear(what string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.all, what)
+}
+
+// longest describes the write that has been waiting longest, unless that is a matter of moments.
+func (s *stalls) longest() (text string, seconds float64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for what, w := range s.all {
+		if waited := time.Since(w.since).Seconds(); waited > max(seconds, 1) {
+			text, seconds = what, waited
+			if w.err != nil {
+				text += ": " + w.err.Error()
+			}
+		}
+	}
+	return text, seconds
+}

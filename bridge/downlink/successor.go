@@ -1,0 +1,156 @@
+package downlink
+
+import (
+	"context"
+	"time"
+
+	"cistern/bridge/mqtt/message"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// The store keeps a pending command when the disk fills up, but not the local messages that follow it. A device would then get
+// "run" without the "stop" that came later. So the ledger reads the partitions of pending commands, and notes the first newer
+// message on the topic of each: its successor. A gate doesn't deliver a command whose successor is deleted.
+//
+// The same search finds the local retained message that replaces a retained command.
+
+const (
+	// searchInterval is the pause between two searches. A command that is delivered at once costs none.
+	searchInterval = time.Second
+	// maxSearchBack limits the records of a partition that a search reads. Otherwise a new ledger would read again all records since
+	// the oldest pending command.
+	maxSearchBack = 100_000
+)
+
+// search looks for the successors of some commands.
+type search struct {
+	from    map[metadata.PartitionID]int64 // and after the search, where the next one begins
+	byTopic map[string][]searched
+	found   map[*tracked]message.Position
+
+	retained map[string]searched // the newest retained command of each topic
+	replaced []*tracked
+}
+
+// searched is a command that the search is for. The search must not use its entry, which the ledger changes meanwhile.
+type searched struct {
+	entry   *tracked
+	barrier message.Barrier
+}
+
+// startSearch begins a search, unless one is under way or no command needs it.
+func (l *ledger) startSearch(ctx context.Context) {
+	if l.isSearching {
+		return
+	}
+	s := &search{from: map[metadata.PartitionID]int64{}, byTopic: map[string][]searched{}, found: map[*tracked]message.Position{},
+		retained: map[string]searched{}}
+	for _, e := range l.entries {
+		if !e.needsSearch() {
+			continue
+		}
+		if rest := searchInterval - min(time.Since(l.searchedAt), time.Since(e.since)); rest > 0 {
+			l.wakeAfter(rest)
+			break // the later entries are younger
+		}
+		s.add(e, l.searchedTo)
+	}
+	if len(s.from) == 0 {
+		return
+	}
+	l.isSearching = true
+	l.running.Go(func() {
+		for p := range s.from {
+			s.read(ctx, l.d, p)
+		}
+		l.results <- func() {
+			l.isSearching, l.searchedAt, l.searchedTo = false, time.Now(), s.from
+			for e, at := range s.found {
+				if e.isOpen() {
+					e.Successor = message.Barrier{at}.String()
+					l.save(e)
+				}
+			}
+			for _, e := range s.replaced {
+				if e.isOpen() {
+					e.IsReplaced = true
+					l.save(e)
+				}
+			}
+		}
+	})
+}
+
+func (e *entry) needsSearch() bool {
+	mayBeReplaced := e.Retain && !e.IsReplaced
+	return e.isOpen() && e.After != "" && (e.Successor == "" || mayBeReplaced)
+}
+
+// add adds a command to the search. searchedTo has the offsets at which the previous search has ended.
+func (s *search) add(e *tracked, searchedTo map[metadata.PartitionID]int64) {
+	isNew := e.barrier == nil
+	if isNew {
+		e.barrier = message.ParseBarrier(e.After)
+	}
+	if e.Successor == "" {
+		s.byTopic[e.Topic] = append(s.byTopic[e.Topic], searched{e, e.barrier})
+	}
+	if e.Retain {
+		s.retained[e.Topic] = searched{e, e.barrier}
+	}
+	for _, at := range e.barrier {
+		if !isNew {
+			at.Offset = max(at.Offset, searchedTo[at.Partition])
+		}
+		if from, ok := s.from[at.Partition]; !ok || at.Offset < from {
+			s.from[at.Partition] = at.Offset
+		}
+	}
+}
+
+// read searches one partition up to its end. After an error, the next search continues there.
+func (s *search) read(ctx context.Context, d *Downlink, p metadata.PartitionID) {
+	log, err := d.c.Logs(p)
+	if err != nil {
+		return
+	}
+	end := log.HighWatermark()
+	s.from[p] = max(s.from[p], end-maxSearchBack)
+	for s.from[p] < end && err == nil && ctx.Err() == nil {
+		s.from[p], err = scan(log, s.from[p], func(r *batch.Record) bool {
+			s.visit(p, r)
+			return true
+		})
+	}
+}
+
+// visit makes a record the successor of the commands on its topic that precede it. Sessions don't keep messages at QoS 0 anyway.
+func (s *search) visit(p metadata.PartitionID, r *batch.Record) {
+	topic := message.UnsafeString(message.TopicBytes(r))
+	if c, ok := s.retained[topic]; ok && c.isReplacedBy(p, r) {
+		s.replaced = append(s.replaced, c.entry)
+		delete(s.retained, topic)
+	}
+	commands := s.byTopic[topic]
+	if len(commands) == 0 || message.IsUnconfirmed(r) || message.IsCopy(r) {
+		return
+	}
+	for ; len(commands) > 0; commands = commands[1:] {
+		barrier, ok := commands[0].barrier.In(p)
+		if ok && barrier > r.Offset {
+			break
+		}
+		if ok {
+			s.found[commands[0].entry] = message.Position{Partition: p, Offset: r.Offset}
+		}
+	}
+	s.byTopic[message.TopicOf(r)] = commands
+}
+
+// isReplacedBy reports whether a record on the topic of a retained command is a newer retained message.
+func (c searched) isReplacedBy(p metadata.PartitionID, r *batch.Record) bool {
+	barrier, ok := c.barrier.In(p)
+	isNewer := ok && barrier <= r.Offset
+	return isNewer && message.IsRetained(r) && !message.IsCopy(r)
+}
