@@ -130,7 +130,7 @@ func (k *Keeper) keepImage(ctx context.Context) (idle bool) {
 		begin := &metadata.BeginEra{Era: era, Salt: rand.Uint64(), Spread: rand.N[uint16](metadata.EpochSpread)}
 		return k.proposeAll(ctx, []metadata.Change{{BeginEra: begin}})
 	}
-	return k.proposeAll(ctx, controller.Decide(time.Now(), img, k.liveness(img, members), k.Policy))
+	return k.proposeAll(ctx, controller.Decide(time.Now(), img, k.liveness(k.Quorum.c.Name, img, members), k.Policy))
 }
 
 // lead reports whether this gateway is the raft leader and its image has all
@@ -188,7 +188,7 @@ func (k *Keeper) proposeAll(ctx context.Context, changes []metadata.Change) (idl
 }
 
 // liveness returns the state of the image's members according to gossip.
-func (k *Keeper) liveness(img *metadata.Image, members []gossip.Member) []controller.Liveness {
+func (k *Keeper) liveness(raftLeader string, img *metadata.Image, members []gossip.Member) []controller.Liveness {
 	now := time.Now()
 	seen := make(map[string]gossip.Member, len(members))
 	for _, m := range members {
@@ -205,7 +205,7 @@ func (k *Keeper) liveness(img *metadata.Image, members []gossip.Member) []contro
 			continue
 		}
 		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Unreached: g.Meta.Unreached.List()}
-		l.Disk, l.LeadsQuorum = diskOf(g), m.Name == k.Quorum.c.Name
+		l.Disk, l.LeadsQuorum = diskOf(g), m.Name == raftLeader
 		if last, ok := k.unreached[m.Name]; ok && l.Alive { // a link that comes and goes must not take leaders with it
 			l.For = min(l.For, now.Sub(last))
 		}

@@ -62,7 +62,7 @@ func TestReportedGatewayIsNotSteady(t *testing.T) {
 	k := Keeper{unreached: map[string]time.Time{"a": time.Now()}}
 	img := metadata.NewImage()
 	img.Members[1] = metadata.Member{ID: 1, Name: "a"}
-	live := k.liveness(img, []gossip.Member{{Name: "a", Since: time.Now().Add(-24 * time.Hour)}})
+	live := k.liveness("a", img, []gossip.Member{{Name: "a", Since: time.Now().Add(-24 * time.Hour)}})
 	if !live[0].Alive || live[0].For > time.Hour {
 		t.Errorf("got %+v, want a gateway that counts as alive since the last report", live[0])
 	}
@@ -72,7 +72,7 @@ func TestReportedGatewayIsNotSteady(t *testing.T) {
 func TestLatchedGatewayHasFailingDisk(t *testing.T) {
 	img := metadata.NewImage()
 	img.Members[1] = metadata.Member{ID: 1, Name: "a"}
-	live := new(Keeper).liveness(img, []gossip.Member{{Name: "a", Meta: gossip.Meta{FlashLatched: true}}})
+	live := new(Keeper).liveness("a", img, []gossip.Member{{Name: "a", Meta: gossip.Meta{FlashLatched: true}}})
 	if live[0].Disk != controller.DiskFails {
 		t.Errorf("got %+v, want DiskFails", live[0])
 	}
