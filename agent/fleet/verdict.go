@@ -145,9 +145,8 @@ func (s scope) durability() (sum status.Durability) {
 		sites[g.Site] = ofSite
 	}
 	for _, ofSite := range sites {
-		sum.Add(ofSite)
+		sum.Add(ofSite.WithoutCounted())
 	}
-	sum.IsPartial = sum.IsPartial && s.any(func(g *Gateway) bool { return g.State == Alive && g.Report == nil })
 	return sum
 }
 

@@ -162,9 +162,10 @@ func TestSummaryCountsCopies(t *testing.T) {
 		want   string
 	}{
 		{func(site) {}, counts{FewCopies: 30}, counts{FewCopies: 2}, "All is well. 32 messages are not fully replicated yet."},
-		{func(site) {}, counts{FewCopies: 1, OneCopy: 1}, counts{IsPartial: true}, "All is well. 1 message has only one copy."},
-		{func(site) {}, counts{IsPartial: true}, counts{}, "All is well. All messages are safe."},
-		{func(s site) { s[1].Report = nil }, counts{IsPartial: true}, counts{}, "All is well. Some replicas are not in sync yet."},
+		{func(site) {}, counts{FewCopies: 1, OneCopy: 1, UnderReplicated: 1, Counted: 1}, counts{UnderReplicated: 1}, "All is well. 1 message has only one copy."},
+		{func(site) {}, counts{UnderReplicated: 1}, counts{UnderReplicated: 1, Counted: 1}, "All is well. All messages are safe."},
+		{func(site) {}, counts{UnderReplicated: 2}, counts{UnderReplicated: 2, Counted: 1}, "All is well. Some replicas are not in sync yet."},
+		{func(s site) { s[1].Report = nil }, counts{UnderReplicated: 1}, counts{}, "All is well. Some replicas are not in sync yet."},
 		{func(s site) { s.kill(); s.refuse("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is refused. Nothing is lost."},
 		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "The centre can't be reached. 209 messages have only one copy."},
 		{site.kill, counts{OutOfReach: status.Bound{Records: 200}}, counts{OutOfReach: status.Bound{Records: 200}}, "g3 is down. Up to 200 messages are out of reach."},

@@ -125,7 +125,7 @@ func (s *Partitions) describePartitions(d *status.Document, image *metadata.Imag
 				p.State, p.Paused = drain.StatePaused, true
 			}
 			if v, ok := views[id]; ok {
-				s.describeView(&p.Replication, &v, image)
+				s.describeView(p, &v, image)
 				p.Reason = cmp.Or(v.Broken, p.Reason)
 			}
 		}
@@ -175,7 +175,8 @@ func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
 }
 
 // describeView adds the state of this gateway's replica.
-func (s *Partitions) describeView(r *status.Replication, v *replica.View, image *metadata.Image) {
+func (s *Partitions) describeView(p *status.Partition, v *replica.View, image *metadata.Image) {
+	r := &p.Replication
 	if v.Role != replica.RoleIdle {
 		r.Role = v.Role.String()
 	}
@@ -183,6 +184,9 @@ func (s *Partitions) describeView(r *status.Replication, v *replica.View, image 
 	r.Truncated, r.FetchError, r.Starved, r.Stopped = v.Truncated, v.FetchError, v.Starved, v.Broken
 	for _, f := range v.Followers {
 		one := status.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, CaughtUp: -1}
+		if f.Incarnation != 0 && f.Incarnation < image.Incarnation(f.Node) { // it has restarted, perhaps with an empty disk
+			one.Lag = p.EndOffset
+		}
 		if f.CaughtUp > 0 {
 			one.CaughtUp = max(0, s.Replicas.Since(f.CaughtUp).Seconds())
 		}

@@ -21,8 +21,10 @@ type Durability struct {
 	OutOfReach Bound `json:"out_of_reach,omitzero"` // they are only on gateways that are away
 	MayBeAway  bool  `json:"may_be_away,omitempty"` // a gateway that is not in touch may have records that this one does not know of
 
-	// IsPartial means that a partition lacks replicas, and another gateway counts its records.
-	IsPartial bool `json:"partial,omitempty"`
+	// UnderReplicated is the number of partitions that lack replicas, and Counted that of those whose records are in the counts
+	// above. While a leader changes, each gateway may leave a partition to another one.
+	UnderReplicated int `json:"under_replicated,omitempty"`
+	Counted         int `json:"counted,omitempty"`
 }
 
 // Bound is an upper limit of a number of records.
@@ -45,10 +47,17 @@ func (b Bound) max(o Bound) Bound {
 func (d *Durability) Merge(o Durability) {
 	d.FewCopies, d.OneCopy = d.FewCopies+o.FewCopies, d.OneCopy+o.OneCopy
 	d.Lost, d.MaybeLost, d.OutOfReach = max(d.Lost, o.Lost), d.MaybeLost.max(o.MaybeLost), d.OutOfReach.max(o.OutOfReach)
-	d.MayBeAway, d.IsPartial = d.MayBeAway || o.MayBeAway, d.IsPartial || o.IsPartial
+	d.MayBeAway = d.MayBeAway || o.MayBeAway
+	d.UnderReplicated, d.Counted = max(d.UnderReplicated, o.UnderReplicated), d.Counted+o.Counted
 }
 
-// Add adds the counts of another site.
+// WithoutCounted returns d with only those partitions in UnderReplicated whose records nobody has counted.
+func (d Durability) WithoutCounted() Durability {
+	d.UnderReplicated, d.Counted = max(0, d.UnderReplicated-d.Counted), 0
+	return d
+}
+
+// Add adds the counts of another site. Both must be WithoutCounted.
 func (d *Durability) Add(o Durability) {
 	lost, maybeLost, outOfReach := d.Lost+o.Lost, d.MaybeLost.Records+o.MaybeLost.Records, d.OutOfReach.Records+o.OutOfReach.Records
 	d.Merge(o)
@@ -134,8 +143,9 @@ func (d *Document) countCopies(x *Durability, s *Stream, p *Partition) {
 	case d.answersFor(p, false):
 		few, one := d.lackingCopies(p, inTouch)
 		x.FewCopies, x.OneCopy = x.FewCopies+few, x.OneCopy+one
+		x.UnderReplicated, x.Counted = x.UnderReplicated+1, x.Counted+1
 	default:
-		x.IsPartial = true
+		x.UnderReplicated++
 	}
 }
 

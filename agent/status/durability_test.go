@@ -36,11 +36,11 @@ func TestDurability(t *testing.T) {
 			p.MaybeAcked = 5
 		}, Durability{FewCopies: 105, OneCopy: 105}},
 		"one copy is configured": {func(_ *Document, p *Partition) { p.ISR, p.WantedCopies = []string{"a"}, 1 }, Durability{}},
-		"another leader counts":  {func(_ *Document, p *Partition) { p.Leader, p.ISR = "b", []string{"b"} }, Durability{IsPartial: true}},
+		"another leader counts":  {func(_ *Document, p *Partition) { p.Leader, p.ISR = "b", []string{"b"} }, Durability{UnderReplicated: 1}},
 		"the leader is dead, and this replica lags behind": {func(d *Document, p *Partition) {
 			kill(d, "b")
 			p.Leader, p.ISR = "b", []string{"b", "c"}
-		}, Durability{IsPartial: true}},
+		}, Durability{UnderReplicated: 1}},
 		"the leader is dead, and the first replica lags behind": {func(d *Document, p *Partition) {
 			kill(d, "b")
 			p.Leader, p.Replicas, p.ISR, p.Followers = "b", []string{"b", "c", "a"}, []string{"b", "a"}, nil
@@ -69,7 +69,7 @@ func TestDurability(t *testing.T) {
 			d.Site.Member("c").Unreplicated = 5
 		}, Durability{FewCopies: 100, OutOfReach: Bound{Records: 5}}},
 		"a replica has diverged": {func(_ *Document, p *Partition) { p.Leader, p.ISR, p.Diverged = "b", []string{"b", "c"}, 40 },
-			Durability{FewCopies: 40, OneCopy: 40, IsPartial: true}},
+			Durability{FewCopies: 40, OneCopy: 40, UnderReplicated: 1}},
 		"the same records lost on two disks": {func(d *Document, _ *Partition) {
 			d.Storage.Lost = []segstore.Loss{{Records: 4}, {Records: 50, Dismissed: true}}
 			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Records: 4}, {Cause: metadata.LossDropped, Records: 10}}
@@ -83,7 +83,7 @@ func TestDurability(t *testing.T) {
 				Replication: Replication{Leader: "a", Replicas: all, ISR: all, WantedCopies: 3}}}}},
 		}
 		test.change(d, &d.Streams[0].Partitions[0])
-		if got := d.Durability(); got != test.want {
+		if got := d.Durability().WithoutCounted(); got != test.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, test.want)
 		}
 	}

@@ -43,6 +43,10 @@ type FollowerStatus struct {
 	Node     metadata.NodeID
 	Lag      int64         // offsets behind the leader
 	CaughtUp time.Duration // when it was last known to be at the leader's end
+
+	// Incarnation is that of the follower's process to which Lag applies, or 0 before its first request. The partition learns of a
+	// new one later than the gateway's metadata does.
+	Incarnation uint64
 }
 
 // Status returns the present status.
@@ -54,7 +58,7 @@ func (p *Partition) Status() Status {
 	}
 	end := p.log.PlacedOffset()
 	for n, f := range p.followers {
-		s.Followers = append(s.Followers, FollowerStatus{Node: n, Lag: end - max(f.end, 0), CaughtUp: f.caughtUp})
+		s.Followers = append(s.Followers, FollowerStatus{Node: n, Lag: end - max(f.end, 0), CaughtUp: f.caughtUp, Incarnation: f.incarnation})
 	}
 	slices.SortFunc(s.Followers, func(a, b FollowerStatus) int { return int(a.Node) - int(b.Node) })
 	return s
