@@ -74,12 +74,10 @@ func (g *gate) Admit(m *message.Message, d fanout.Delivery) mqtt.Admission {
 	return g.noteAdmitted(g.admit(m, d), d)
 }
 
-// noteAdmitted notes the message of an admission, if it is from a log and its topic has had commands. It returns a.
+// noteAdmitted notes the message of an admission, unless it is a retained one. It returns a.
 func (g *gate) noteAdmitted(a mqtt.Admission, d fanout.Delivery) mqtt.Admission {
-	if m := a.Message; m != nil && !d.Retained {
-		if m.Command != nil || g.d.index.has(m.Topic) {
-			g.newest.note(m)
-		}
+	if a.Message != nil && !d.Retained {
+		g.newest.note(a.Message)
 	}
 	return a
 }
@@ -178,7 +176,7 @@ func (g *gate) admitCommand(m *message.Message, d fanout.Delivery, isOrdered boo
 			return g.wait(waited)
 		}
 	}
-	if g.isOvertakenHere(m) {
+	if g.isOvertakenHere(m) || isOrdered && g.newest.supersedes(m) {
 		return g.drop(m, d, heldUp)
 	}
 
@@ -202,6 +200,9 @@ func (g *gate) admitCommand(m *message.Message, d fanout.Delivery, isOrdered boo
 	}
 	if isOrdered && e != nil && g.hasLostSuccessor(e) {
 		return g.drop(m, d, successorDeleted)
+	}
+	if isOrdered && e != nil && g.hasGotNewer(e, by) {
+		return g.drop(m, d, heldUp)
 	}
 	local, isKnown := g.withLocalExpiry(m)
 	switch {
@@ -412,6 +413,18 @@ func (g *gate) hasLostSuccessor(e *entry) bool {
 		}
 	}
 	return false
+}
+
+// hasGotNewer reports whether the client got a newer message than a command on an earlier connection. A gateway that is cut off from
+// the commands stream doesn't know of the commands that it lacks, so it can't make messages wait for them.
+func (g *gate) hasGotNewer(e *entry, by receiver) bool {
+	for _, at := range message.ParseBarrier(e.Successor) {
+		if p, reads := g.Progress(at.Partition); reads && at.Offset < p.Next {
+			return true
+		}
+	}
+	later, _ := g.d.index.from(e.Topic, e.offset+1, claimsAhead)
+	return slices.ContainsFunc(later, func(newer *entry) bool { return newer.isDeliveredTo(by) })
 }
 
 // drop skips a command, and withdraws it if that is up to this client.

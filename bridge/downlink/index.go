@@ -130,13 +130,6 @@ func (x *index) isStale(offset int64) bool {
 	return offset < x.stale
 }
 
-// has reports whether the index has a command on a topic.
-func (x *index) has(topic string) bool {
-	x.mu.RLock()
-	defer x.mu.RUnlock()
-	return len(x.byTopic[topic]) > 0
-}
-
 // from returns at most n commands on a topic, from an offset on, and the result of end.
 func (x *index) from(topic string, offset int64, n int) (entries []*entry, end int64) {
 	x.mu.RLock()

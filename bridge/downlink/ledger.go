@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sort"
 	"strings"
 	"sync"
 	"time"
@@ -558,15 +559,11 @@ func (l *ledger) withdrawAll(from, to int64, reason string) bool {
 
 // checkBounds moves the ledger's offset into the log. No gateway reads commands while it is outside.
 func (l *ledger) checkBounds(ctx context.Context) {
-	start, end := l.log.StartOffset(), l.log.HighWatermark()
-	replicated, _ := l.log.(interface {
-		EndsBefore(context.Context, int64) bool
-	})
-	switch {
+	switch start, end := l.log.StartOffset(), l.survivingEnd(ctx); {
 	case l.Next < start:
 		l.noteGap(fmt.Sprintf("retention has deleted %s before the site could deliver them", human.Plural(start-l.Next, "command")))
 		l.Next = start
-	case l.Next > end && (replicated == nil || replicated.EndsBefore(ctx, l.Next)):
+	case l.Next > end:
 		l.withdrawAll(end, l.Next, "the site has lost it with the gateways that had it")
 		lost := l.entries[l.indexOf(end):]
 		if slices.ContainsFunc(lost, func(e *tracked) bool { return e.isActive() }) {
@@ -581,6 +578,22 @@ func (l *ledger) checkBounds(ctx context.Context) {
 		}
 		l.Next, l.Stale = end, min(l.Stale, end)
 	}
+}
+
+// survivingEnd returns the offset from which the booked records are certainly lost, or l.Next. The high watermark at this gateway may
+// be lower than that, and the commands in between must keep their states.
+func (l *ledger) survivingEnd(ctx context.Context) int64 {
+	known := min(l.log.HighWatermark(), l.Next)
+	replicated, ok := l.log.(interface {
+		EndsBefore(context.Context, int64) bool
+	})
+	if !ok || known == l.Next {
+		return known
+	}
+	if !replicated.EndsBefore(ctx, l.Next) {
+		return l.Next
+	}
+	return known + int64(sort.Search(int(l.Next-known), func(i int) bool { return replicated.EndsBefore(ctx, known+int64(i)+1) }))
 }
 
 // book makes the entry for a record of the commands stream. It returns false if that has to wait.

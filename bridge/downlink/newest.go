@@ -6,7 +6,8 @@ import (
 )
 
 // A device that resumes its session and subscribes again gets its backlog and the retained messages side by side. So a retained
-// "run" could follow the newer "stop" from the backlog. A gate drops such a retained message.
+// "run" could follow the newer "stop" from the backlog. A gate drops such a retained message, and likewise a command
+// that its gateway has received late.
 
 // maxNewestTopics limits newestMessages. A device has a few topics; only an observer gets to this.
 const maxNewestTopics = 256
@@ -24,7 +25,9 @@ type place struct {
 }
 
 func (n *newestMessages) note(m *message.Message) {
-	if _, isKnown := n.byTopic[m.Topic]; !isKnown && len(n.byTopic) >= maxNewestTopics {
+	_, isKnown := n.byTopic[m.Topic]
+	hasRoom := len(n.byTopic) < maxNewestTopics && len(m.Topic) <= MaxTopicBytes
+	if !isKnown && !hasRoom {
 		return
 	}
 	if n.byTopic == nil {
@@ -37,19 +40,19 @@ func (n *newestMessages) note(m *message.Message) {
 	n.byTopic[m.Topic] = p
 }
 
-// supersedes reports whether the connection has got a message that is newer than a retained one. Two local messages are left to
+// supersedes reports whether the connection has got a message that is newer than m. Two local messages are left to
 // MQTT's rules.
-func (n *newestMessages) supersedes(retained *message.Message) bool {
-	got, ok := n.byTopic[retained.Topic]
+func (n *newestMessages) supersedes(m *message.Message) bool {
+	got, ok := n.byTopic[m.Topic]
 	switch {
 	case !ok:
 		return false
-	case retained.Command == nil:
-		barrier, ok := got.barrier.In(retained.Partition)
-		return ok && retained.Offset < barrier
+	case m.Command == nil:
+		barrier, ok := got.barrier.In(m.Partition)
+		return ok && m.Offset < barrier
 	case got.partition == commandsPartition:
-		return retained.Offset < got.offset
+		return m.Offset < got.offset
 	}
-	barrier, ok := retained.Command.After.In(got.partition)
+	barrier, ok := m.Command.After.In(got.partition)
 	return ok && barrier <= got.offset
 }

@@ -387,27 +387,27 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 		if !s.isNewer(earlier.n, x.n) || s.isExcused(other) {
 			continue
 		}
-		if !s.wasOvertakenBefore(d, i) || !s.accept(guarantees.CommandUnordered) {
+		if !s.mayFollow(d, i, earlier) || !s.accept(guarantees.CommandUnordered) {
 			return fmt.Errorf("it came after the newer message %d, %v at %s", earlier.n, other, clockOf(earlier.at))
 		}
 	}
 	return nil
 }
 
-// wasOvertakenBefore reports whether a local message has passed a command on an earlier connection, and only that connection knew:
-// the command was a copy, or the site had been stuck for 30 s.
-func (s *site) wasOvertakenBefore(d *subscriber, i int) bool {
+// mayFollow reports whether the message with an index may follow a newer one, since that came on an earlier connection.
+func (s *site) mayFollow(d *subscriber, i int, newer sighting) bool {
 	x := d.seen[i]
-	m := s.traffic.sent[x.n]
-	return !m.isLocal && slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
-		if !s.traffic.sent[earlier.n].isLocal || !s.isNewer(earlier.n, x.n) {
-			return false
-		}
-		isOtherConnection := earlier.connectedAt != x.connectedAt
-		if m.addressee != d {
-			return isOtherConnection || earlier.isDup
-		}
-		return isOtherConnection && earlier.at.Sub(earlier.connectedAt) >= 30*time.Second
+	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
+	switch {
+	case m.isLocal: // it is older than the subscription
+		return isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
+	case m.addressee != d: // nothing records that a connection has skipped a copy
+		return isOtherConnection || newer.isDup
+	}
+	// A local message has passed the command after the site had been stuck for 30 s.
+	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
+		hasPassed := s.traffic.sent[earlier.n].isLocal && s.isNewer(earlier.n, x.n)
+		return hasPassed && earlier.connectedAt != x.connectedAt && earlier.at.Sub(earlier.connectedAt) >= 30*time.Second
 	})
 }
 
