@@ -248,11 +248,23 @@ func (in *Inbox) barrier(topic string) (b message.Barrier) {
 	return b
 }
 
-// currentWatermark returns a high watermark beyond all records that were acknowledged before the call.
+// watermarkTimeout limits the wait for a partition whose leader changes.
+const watermarkTimeout = 5 * time.Second
+
+// currentWatermark returns a high watermark beyond all records that were acknowledged before the call, unless the partition has no
+// working leader for watermarkTimeout.
 func currentWatermark(log fanout.Log) int64 {
 	if lagging, ok := log.(fanout.Refresher); ok {
 		if done := lagging.Refresh(); done != nil {
 			<-done
+		}
+	}
+	// A leader that has died may have acknowledged records which the replica here has, and doesn't know to be committed.
+	if replica, ok := log.(interface{ EndOffset() int64 }); ok {
+		ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
+		defer cancel()
+		end, pause := replica.EndOffset(), retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+		for log.HighWatermark() < min(end, replica.EndOffset()) && pause.Sleep(ctx) == nil {
 		}
 	}
 	return log.HighWatermark()
