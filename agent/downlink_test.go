@@ -64,6 +64,15 @@ func (s *sender) start(more string) (a *Agent, stop func()) {
 	return a, stop
 }
 
+// startWithUsers is start with three users: plant may do anything, display may read everything, and cam has only its own topics.
+func (s *sender) startWithUsers() *Agent {
+	t := s.t
+	acl := filepath.Join(t.TempDir(), "acl")
+	await.NoError(t, os.WriteFile(acl, []byte("user plant\ntopic readwrite #\nuser display\ntopic read #\nuser cam\ntopic readwrite cam/#\n"), 0o600))
+	a, _ := s.start(fmt.Sprintf("[mqtt]\npassword_file = %q\nacl_file = %q\n", passwordsOf(t, "plant", "display", "cam"), acl))
+	return a
+}
+
 func (a *Agent) awaitReading(t *testing.T) {
 	t.Helper()
 	a.awaitMQTT(t)
@@ -386,9 +395,7 @@ func TestSharedTopicNeedsTheSite(t *testing.T) {
 func TestAddressees(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
-	acl := filepath.Join(t.TempDir(), "acl")
-	await.NoError(t, os.WriteFile(acl, []byte("user plant\ntopic readwrite #\nuser display\ntopic read #\nuser cam\ntopic readwrite cam/#\n"), 0o600))
-	a, _ := s.start(fmt.Sprintf("[mqtt]\npassword_file = %q\nacl_file = %q\n", passwordsOf(t, "plant", "display", "cam"), acl))
+	a := s.startWithUsers()
 	device := func(o pressOptions) *press {
 		t.Helper()
 		if o.user == "" {
@@ -541,9 +548,7 @@ func TestCommandsAndLocalMessagesKeepTheirOrder(t *testing.T) {
 func TestSecondUserOfAClientID(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
-	acl := filepath.Join(t.TempDir(), "acl")
-	await.NoError(t, os.WriteFile(acl, []byte("user plant\ntopic readwrite #\nuser display\ntopic read #\nuser cam\ntopic readwrite cam/#\n"), 0o600))
-	a, _ := s.start(fmt.Sprintf("[mqtt]\npassword_file = %q\nacl_file = %q\n", passwordsOf(t, "plant", "display", "cam"), acl))
+	a := s.startWithUsers()
 	connect := func(id, user string, isClean bool) *press {
 		t.Helper()
 		return connectPress(t, a, pressOptions{id: id, user: user, filter: id + "/set", isClean: isClean})

@@ -194,7 +194,7 @@ func (g *gate) admitCommand(m *message.Message, d fanout.Delivery, isOrdered boo
 	case isNoted: // skipping it now would let the newer message through
 		return g.wait(g.commands.at(m.Offset))
 	}
-	needsClaim := isAddressee && (!isBooked || e != nil && e.isOpen())
+	needsClaim := isAddressee && mayBeOpen(e, isBooked)
 	if isAddressee && !needsClaim && !g.getsSettled(m, e, by) {
 		return g.skip(m)
 	}
@@ -260,7 +260,8 @@ func (g *gate) admitRetained(m *message.Message, d fanout.Delivery) mqtt.Admissi
 	if !isKnown {
 		g.d.noteTimeWanted()
 	}
-	if d.IsExact && !isAddressee || !isKnown || local.Expired(time.Now()) {
+	isForAnother, mayBeExpired := d.IsExact && !isAddressee, !isKnown || local.Expired(time.Now())
+	if isForAnother || mayBeExpired {
 		return g.skip(m)
 	}
 	c := g.claims[m.Offset]
@@ -429,9 +430,7 @@ func (g *gate) hasGotNewer(e *entry, by receiver) bool {
 
 // drop skips a command, and withdraws it if that is up to this client.
 func (g *gate) drop(m *message.Message, d fanout.Delivery, reason string) mqtt.Admission {
-	e, isBooked := g.lookUp(m.Offset)
-	isOpen := !isBooked || e != nil && e.isOpen()
-	if isOpen && g.mayReject(m.Topic, m.Command.Device, d) {
+	if mayBeOpen(g.lookUp(m.Offset)) && g.mayReject(m.Topic, m.Command.Device, d) {
 		g.reject(m.Offset, reason)
 	}
 	return g.skip(m)
@@ -493,6 +492,9 @@ func (g *gate) lookUp(offset int64) (e *entry, isBooked bool) {
 	}
 	return g.d.entry(offset), true // it may have arrived with the checkpoint
 }
+
+// mayBeOpen reports whether the result of lookUp is a command that is open, or has no entry yet.
+func mayBeOpen(e *entry, isBooked bool) bool { return !isBooked || e != nil && e.isOpen() }
 
 // withLocalExpiry returns a command with its expiry by this gateway's monotonic clock. isKnown is false if it has an expiry, and
 // the site doesn't know the time.

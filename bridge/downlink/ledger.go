@@ -247,7 +247,8 @@ func (l *ledger) step(ctx context.Context) error {
 	}
 	for offset, n := range notes {
 		e := l.find(offset)
-		if isSettled := offset < l.Next && (e == nil || e.State != Pending); isSettled && len(l.changes) < 2*changesPerWrite {
+		isSettled := offset < l.Next && (e == nil || e.State != Pending)
+		if isSettled && len(l.changes) < 2*changesPerWrite {
 			l.deleteNotes(n.keys)
 		}
 	}

@@ -2,6 +2,7 @@ package downlink
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -30,7 +31,9 @@ const (
 )
 
 // IsFinal reports whether s is one of the final states.
-func (s State) IsFinal() bool { return s == Delivered || s == Expired || s == Rejected || s == Unknown }
+func (s State) IsFinal() bool {
+	return slices.Contains([]State{Delivered, Expired, Rejected, Unknown}, s)
+}
 
 // Keys of the table. An offset is that of the command in its stream, in hex digits that sort.
 const (

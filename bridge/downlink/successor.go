@@ -84,7 +84,8 @@ func (l *ledger) startSearch(ctx context.Context) {
 
 func (e *entry) needsSearch() bool {
 	mayBeReplaced := e.Retain && !e.IsReplaced
-	return e.isOpen() && e.After != "" && (e.Successor == "" || mayBeReplaced)
+	isUnresolved := e.Successor == "" || mayBeReplaced
+	return e.isOpen() && e.After != "" && isUnresolved
 }
 
 // add adds a command to the search. searchedTo has the offsets at which the previous search has ended.

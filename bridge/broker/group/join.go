@@ -38,8 +38,9 @@ func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRe
 func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group, int16) {
 	session := milliseconds(r.SessionTimeoutMillis)
 	g := c.groups[r.Group]
+	isInstanceIDTooLong := r.InstanceID != nil && len(*r.InstanceID) > NameBytesMax
 	switch {
-	case r.Group == "" || len(nameOf(r.Group)) > NameBytesMax || r.InstanceID != nil && len(*r.InstanceID) > NameBytesMax:
+	case r.Group == "" || len(nameOf(r.Group)) > NameBytesMax || isInstanceIDTooLong:
 		return nil, kerr.InvalidGroupID.Code
 	case session < SessionTimeoutMin || session > SessionTimeoutMax:
 		return nil, kerr.InvalidSessionTimeout.Code

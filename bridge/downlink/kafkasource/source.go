@@ -355,7 +355,7 @@ func (s *session) noteGroup(err error) {
 	}
 }
 
-// advise adds the cure to errors that the upstream's operator has to correct.
+// advise adds a hint to errors that the upstream's operator has to correct.
 func (s *Source) advise(err error) error {
 	user, principal := s.Login.Principal()
 	server := " --bootstrap-server " + s.Login.Brokers[0]

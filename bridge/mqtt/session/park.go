@@ -100,7 +100,7 @@ func (d *Durable) loadParked() {
 			e = &entry{}
 			e.version, _, _ = splitVersion(value)
 		}
-		// A former leader also has the entry in its replica of the table, which may be truncated when the site is back.
+		// A previous leader also has the entry in its replica of the table, which may be truncated when the site is back.
 		if stored, ok := d.stored(id); ok && !stored.isOlder(e.version) && isCommitted {
 			continue
 		}

@@ -58,7 +58,7 @@ func (d *Desk) Expect(id string, want downlink.State) {
 	d.t.Helper()
 	await.True(d.t, func() bool {
 		var got []downlink.State
-		_ = d.centre.Each(await.Context(d.t), metadata.ReceiptsStream+"."+rig.CommandSite, func(record central.Record) { // the topic may be in the making
+		_ = d.centre.Each(await.Context(d.t), metadata.ReceiptsStream+"."+rig.CommandSite, func(record central.Record) { // the topic may not exist yet
 			var r downlink.Receipt
 			Must(d.t, json.Unmarshal(record.Value, &r))
 			if r.ID == id {
