@@ -266,12 +266,13 @@ func (f *fetcher) handleAnswer(a *FetchAnswer) {
 		}
 		f.outside = append(f.outside, l.id)
 		c, entries, err := l.fetched(p, answer)
-		f.noteResult(l.id, err)
 		if err != nil {
+			f.noteResult(l.id, err)
 			f.m.log.Debug("a partition was not fetched", "leader", f.m.Image().NameOf(f.leader), "error", err)
 			continue
 		}
-		if len(entries) == 0 {
+		if len(entries) == 0 { // otherwise the commit has the result
+			f.noteResult(l.id, nil)
 			l.fetchWritten(c, nil)
 			continue
 		}

@@ -2,9 +2,12 @@ package replica
 
 import (
 	"fmt"
+	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 
+	"cistern/gossip/await"
 	"cistern/segstore"
 )
 
@@ -22,5 +25,21 @@ func TestLateRecordsDoNotEndLeadership(t *testing.T) {
 			t.Fatalf("role after late records: %v, want leader", role)
 		}
 		site.produce((&fakeProducer{id: 1}).batch(t, 1), testPartition)
+	})
+}
+
+// A follower whose journal refuses the leader's records backs off, and reports the reason.
+func TestFollowerReportsRefusedRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 3, 1, 2)
+		producer, follower := &fakeProducer{id: 1}, site.follower()
+		site.fill(producer, 1)
+		reason := func() string { return follower.m.Views()[0].FetchError }
+		follower.flash.badWrites.Store(true)
+		site.fill(producer, 1)
+		await.True(t, func() bool { return strings.Contains(reason(), syscall.EIO.Error()) }, "the follower to report its disk's error")
+		if fetches := site.listed.Load(); fetches > 100 {
+			t.Errorf("%d fetches until then", fetches)
+		}
 	})
 }

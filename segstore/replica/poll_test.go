@@ -20,6 +20,7 @@ type fakeFlash struct {
 	unblock     chan struct{} // closed by the test
 	isFull      atomic.Bool   // files can't be created
 	badSegments atomic.Bool   // reads of segments fail
+	badWrites   atomic.Bool   // writes fail
 	beforeRead  atomic.Pointer[func() error]
 }
 
@@ -49,6 +50,13 @@ func (f fakeFile) ReadAt(b []byte, at int64) (int, error) {
 		}
 	}
 	return f.File.ReadAt(b, at)
+}
+
+func (f fakeFile) WriteAt(b []byte, at int64) (int, error) {
+	if f.flash.badWrites.Load() {
+		return 0, syscall.EIO
+	}
+	return f.File.WriteAt(b, at)
 }
 
 var errFull = errors.New("no room")
