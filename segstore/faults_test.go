@@ -3,6 +3,8 @@ package segstore
 import (
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -96,6 +98,93 @@ func TestDeadCardStaysLatched(t *testing.T) {
 	}
 	if got := readValues(t, g, 0); fmt.Sprint(got) != "[kept again]" {
 		t.Errorf("read %v, want kept and again", got)
+	}
+}
+
+// The disk fails every commit for a while, so each repair takes another slot. Afterwards the store has all its space again,
+// and a power cut loses nothing.
+func TestFailedCommitsCostNoSpace(t *testing.T) {
+	capacity := func(t *testing.T, failures int, rules ...vfstest.Rule) int {
+		disk := vfstest.NewPowerCut()
+		f := vfstest.NewFaulty(disk)
+		s := openWithStream(t, crashConfig(f), 1)
+		defer s.Close()
+		g := s.Log(metadata.PartitionID{Stream: "a"})
+		s.pool.refill(t.Context(), math.MaxInt)
+		acked := []string{"before"}
+		mustAppend(t, g, acked[0])
+		for _, r := range rules {
+			f.Inject(r)
+		}
+		for range failures {
+			if err := appendValue(s, g, t, "lost"); !errors.Is(err, ErrLatched) {
+				t.Fatalf("append to a failing disk: %v, want ErrLatched", err)
+			}
+			g.lane.repair()
+		}
+		f.Clear()
+		g.lane.repair()
+		for v := noise(4000); appendValue(s, g, t, v) == nil; v = noise(4000) {
+			acked = append(acked, v)
+		}
+		after := openStore(t, crashConfig(disk.Crash(1, vfstest.Tear{})))
+		defer after.Close()
+		if got := readValues(t, after.Log(g.Partition()), 0); !slices.Equal(got, acked) || len(after.Damage()) > 0 {
+			t.Errorf("after a power cut: %d of %d records, damage %v", len(got), len(acked), after.Damage())
+		}
+		return len(acked)
+	}
+	whole := capacity(t, 0)
+	for name, rules := range map[string][]vfstest.Rule{
+		"writes":           {{Op: vfstest.OpWrite, Path: "0*"}},
+		"syncs":            {{Op: vfstest.OpSync, Path: "0*"}},
+		"full file system": {{Op: vfstest.OpWrite, Path: "*.tmp", Err: syscall.ENOSPC}, {Op: vfstest.OpSync, Path: "*.seg"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := capacity(t, 50, rules...); got < whole*2/3 { // the segment of the first failure stays almost empty
+				t.Errorf("the store takes %d records after the failures, and %d without", got, whole)
+			}
+		})
+	}
+}
+
+// One lane lists the live segments while the first commits of another fail. The IDs of those segments are in no file. If
+// they were used again after a restart, the list would prove that the new segments have expired.
+func TestListedSegmentIDsAreNotUsedAgain(t *testing.T) {
+	disk := vfstest.NewPowerCut()
+	f := vfstest.NewFaulty(disk)
+	s := openWithStream(t, crashConfig(f), 1)
+	defer s.Close()
+	alarms := testStream("b", 1)
+	alarms.Lane = "alarm"
+	await.NoError(t, s.PutStream(alarms))
+	a, b := s.Log(metadata.PartitionID{Stream: "a"}), s.Log(metadata.PartitionID{Stream: "b"})
+	acked := []string{"first"}
+	mustAppend(t, a, acked[0])
+	mustAppend(t, b, "alarm")
+	s.pool.refill(t.Context(), 4)
+	for range 3 {
+		f.Inject(vfstest.Rule{Op: vfstest.OpWrite, Path: "*.seg"})
+		if err := appendValue(s, a, t, "lost"); !errors.Is(err, ErrLatched) {
+			t.Fatalf("append to a failing disk: %v, want ErrLatched", err)
+		}
+		f.Clear()
+		a.lane.repair()
+	}
+	s.pool.freePack(fileName{1, ".pack"}, 0, func() {}) // it waits for a list
+	b.lane.work.Lock()
+	await.NoError(t, b.lane.listLive())
+	b.lane.work.Unlock()
+
+	s = openStore(t, crashConfig(disk.Crash(1, vfstest.Tear{})))
+	for range 12 {
+		acked = append(acked, noise(10000))
+		mustAppend(t, s.Log(a.Partition()), acked[len(acked)-1])
+	}
+	s = reopen(t, s)
+	defer s.Close()
+	if got := readValues(t, s.Log(a.Partition()), 0); !slices.Equal(got, acked) {
+		t.Errorf("%d of %d records are left", len(got), len(acked))
 	}
 }
 

@@ -323,6 +323,11 @@ func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) er
 			return fmt.Errorf("lane %s: %w", l.name(), err)
 		}
 	}
+	for _, r := range last {
+		if r != nil { // a segment whose first commit failed may be in no file, and its ID would count as expired
+			s.newestID = max(s.newestID, r.snapshot.Last)
+		}
+	}
 	if err := s.addLogsOfPacks(); err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"math"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strconv"
 	"strings"
@@ -65,7 +66,7 @@ type pool struct {
 // half overwritten.
 type pendingFree struct {
 	slot uint32
-	seq  uint64 // pool.freed after the call; later snapshots don't list the segment
+	seq  uint64 // pool.freed after the call; later snapshots don't list the segment. 0 after putFailed.
 }
 
 // freedPack is a packed file that is not needed any more. It may be removed only when the new start of its log is
@@ -147,6 +148,9 @@ func (p *pool) take(keep int) (uint32, error) {
 			return slot, nil
 		}
 		slot, err := p.make(context.Background(), 0, keep == 0)
+		if errors.Is(err, ErrFull) {
+			p.makeSpare(0) // the next call tries the failed slots: see putFailed
+		}
 		if err != nil {
 			return 0, err
 		}
@@ -274,6 +278,14 @@ func (p *pool) put(slot uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.spare = append(p.spare, slot)
+}
+
+// putFailed returns a slot whose first commit has failed. It becomes spare after the next successful commit, or when there is no
+// space for another file. So a bad sector is avoided for now, and a disk that fails for a while doesn't use up the store.
+func (p *pool) putFailed(slot uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.pending = slices.Insert(p.pending, 0, pendingFree{slot: slot})
 }
 
 // footerID returns the segment ID in the footer of a slot whose header was not checked since Open. For other slots it returns 0.

@@ -94,12 +94,11 @@ func (l *lane) seal() {
 		l.file.Close()
 		l.file = nil
 	}()
-	if l.pos == 0 {
-		// Its first commit failed. The slot is not used again until the store
-		// is reopened.
+	if l.pos == 0 { // its first commit failed
 		l.store.mu.Lock()
 		delete(l.store.begunSegments, l.header.ID)
 		l.store.mu.Unlock()
+		l.store.pool.putFailed(l.slot)
 		return
 	}
 	l.activeMu.Lock()
