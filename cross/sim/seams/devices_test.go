@@ -19,7 +19,7 @@ type subscriber struct {
 	filter     string
 	hasSession bool
 
-	subscribedAt time.Time // when its session was saved with the subscription
+	subscribedAt time.Time // when its present session was saved with the subscription, or zero
 	seen         []sighting
 }
 
@@ -137,7 +137,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	if err != nil {
 		return err
 	}
-	if !isPresent || d.subscribedAt.IsZero() {
+	if !s.noteSession(d, isPresent) {
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
@@ -168,6 +168,20 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	}
 }
 
+// noteSession notes the Session Present flag of a CONNACK, and reports whether the device has its subscription. A gateway that is
+// cut off may not know the session, and replaces it by a new one.
+func (s *site) noteSession(d *subscriber, isPresent bool) bool {
+	s.traffic.mu.Lock()
+	defer s.traffic.mu.Unlock()
+	if !isPresent {
+		if d.hasSession && !d.subscribedAt.IsZero() {
+			s.count("sessions that a gateway did not find")
+		}
+		d.subscribedAt = time.Time{}
+	}
+	return !d.subscribedAt.IsZero()
+}
+
 // notePacket notes what a device has received. It returns the packet id to acknowledge, or 0.
 func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, connectedAt time.Time, isCalm bool) uint16 {
 	acks := isCalm || s.pick(20) > 0
@@ -175,9 +189,6 @@ func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, connected
 	defer s.traffic.mu.Unlock()
 	var suback packet.Suback
 	if h.Type == packet.TypeSuback && suback.Decode(packet.V5, body) == nil && suback.Reasons[0] == 1 {
-		if d.hasSession && !d.subscribedAt.IsZero() {
-			s.count("sessions that a gateway did not find")
-		}
 		d.subscribedAt = time.Now()
 	}
 	var p packet.Publish
