@@ -78,6 +78,18 @@ func TestFailedSyncLosesWrites(t *testing.T) {
 	wantOutcomes(t, outcomes(t, under, "f", Tear{512, Mixed}), "old")
 }
 
+func TestFailedWriteDoesNotReplaceSyncedPage(t *testing.T) {
+	under := durableFile(t, "old")
+	faulty := NewFaulty(under)
+	f, _ := faulty.Open("f")
+	faulty.Inject(Rule{Op: OpSync, Fail: 1})
+	f.WriteAt([]byte("bad"), 0)
+	wantErr(t, "sync", f.Sync(), syscall.EIO)
+	f.WriteAt([]byte("new"), 0)
+	wantErr(t, "sync", f.Sync(), nil)
+	wantOutcomes(t, outcomes(t, under, "f", Tear{512, Mixed}), "new")
+}
+
 // A failed Sync does not affect later writes.
 func TestWritesAfterFailedSyncAreDurable(t *testing.T) {
 	under := durableFile(t, strings.Repeat("b", 2*vfs.PageSize))

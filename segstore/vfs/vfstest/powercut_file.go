@@ -90,6 +90,7 @@ func (ino *inode) write(write int64, b []byte, off int64) {
 func (ino *inode) sync() {
 	for _, v := range ino.dirty {
 		ino.device.set(v.index, v.page, v.size)
+		ino.failed = slices.DeleteFunc(ino.failed, func(f version) bool { return f.index == v.index }) // if it was written, then before v
 	}
 	ino.dirty = nil
 }
