@@ -36,6 +36,7 @@ type Inbox struct {
 	skipped map[int32]Origin // positions that no record has yet
 
 	watermarks map[metadata.PartitionID]*int64 // for the barriers of the open batch; -1 for a partition that can't be read
+	unreadable sync.Map                        // keys: the partitions that could not be opened for the last barrier
 }
 
 // errBehind means that this gateway can't know the position upstream yet.
@@ -234,7 +235,7 @@ func (in *Inbox) barrier(topic string) (b message.Barrier) {
 		offset := new(int64(-1))
 		in.watermarks[id] = offset
 		refreshing.Go(func() {
-			if log, err := in.d.c.Logs(id); err == nil {
+			if log, err := in.awaitLog(id); err == nil {
 				*offset = currentWatermark(log)
 			}
 		})
@@ -251,6 +252,24 @@ func (in *Inbox) barrier(topic string) (b message.Barrier) {
 // watermarkTimeout limits the wait for a partition whose leader changes.
 const watermarkTimeout = 5 * time.Second
 
+// awaitLog opens a partition, and tries again for watermarkTimeout. It waits only once in an outage, so that the later commands
+// don't expire behind a partition that stays offline.
+func (in *Inbox) awaitLog(id metadata.PartitionID) (fanout.Log, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
+	defer cancel()
+	_, hasWaited := in.unreadable.LoadAndDelete(id)
+	for pause := (retry.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}); ; {
+		log, err := in.d.c.Logs(id)
+		if !errors.Is(err, replica.ErrUnreachable) {
+			return log, err
+		}
+		if hasWaited || pause.Sleep(ctx) != nil {
+			in.unreadable.Store(id, nil)
+			return nil, err
+		}
+	}
+}
+
 // currentWatermark returns a high watermark beyond all records that were acknowledged before the call, unless the partition has no
 // working leader for watermarkTimeout.
 func currentWatermark(log fanout.Log) int64 {
@@ -260,11 +279,11 @@ func currentWatermark(log fanout.Log) int64 {
 		}
 	}
 	// A leader that has died may have acknowledged records which the replica here has, and doesn't know to be committed.
-	if replica, ok := log.(interface{ EndOffset() int64 }); ok {
+	if local, ok := log.(interface{ EndOffset() int64 }); ok {
 		ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
 		defer cancel()
-		end, pause := replica.EndOffset(), retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
-		for log.HighWatermark() < min(end, replica.EndOffset()) && pause.Sleep(ctx) == nil {
+		end, pause := local.EndOffset(), retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+		for log.HighWatermark() < min(end, local.EndOffset()) && pause.Sleep(ctx) == nil {
 		}
 	}
 	return log.HighWatermark()

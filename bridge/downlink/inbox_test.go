@@ -7,8 +7,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica"
 )
 
 // A site waits for a better time only once, so that the commands behind the first one aren't held up again.
@@ -20,6 +22,55 @@ func TestWaitForTheTimeEnds(t *testing.T) {
 			for range 2 {
 				if _, got, err := in.AwaitTime(t.Context()); got != source || err != nil || time.Since(began) != want {
 					t.Errorf("got the source %d and %v after %s, want %d after %s", got, err, time.Since(began), source, want)
+				}
+			}
+		})
+	}
+}
+
+// laggingLog is a replica with a record that is known to be committed only from some time on.
+type laggingLog struct {
+	fanout.Log
+	committedAt time.Time
+}
+
+func (laggingLog) EndOffset() int64 { return 8 }
+
+func (l laggingLog) HighWatermark() int64 {
+	if time.Now().Before(l.committedAt) {
+		return 7
+	}
+	return 8
+}
+
+// A command that arrives during a change of leaders is still ordered among the local messages. A partition that stays offline
+// holds up only the first command.
+func TestBarrierWaitsForPartition(t *testing.T) {
+	const never = time.Hour
+	for name, test := range map[string]struct {
+		opensAfter, commitsAfter time.Duration
+		want                     string
+	}{
+		"no answer yet": {opensAfter: 2 * time.Second, want: "control/0:8"},
+		"no leader yet": {commitsAfter: 2 * time.Second, want: "control/0:8"},
+		"stays offline": {opensAfter: never},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			d := &Downlink{c: Config{
+				Partitions: func(string) []metadata.PartitionID { return []metadata.PartitionID{{Stream: "control"}} },
+				Logs: func(metadata.PartitionID) (fanout.Log, error) {
+					if time.Since(began) < test.opensAfter {
+						return nil, replica.ErrUnreachable
+					}
+					return laggingLog{committedAt: began.Add(test.commitsAfter)}, nil
+				},
+			}}
+			in := &Inbox{d: d}
+			for range 3 {
+				in.watermarks = map[metadata.PartitionID]*int64{}
+				if got := in.barrier("press/set").String(); got != test.want || time.Since(began) > watermarkTimeout {
+					t.Errorf("%s: the barrier is %q after %s, want %q", name, got, time.Since(began), test.want)
 				}
 			}
 		})
