@@ -87,6 +87,7 @@ var (
 	CommandAfterRestore = define("command-after-restore")
 	CommandLate         = define("command-late")
 	CommandUnordered    = define("command-unordered")
+	SessionStale        = define("session-stale")
 	CommandShared       = define("command-shared")
 	CommandCopied       = define("command-copied")
 	CommandDeleted      = define("command-deleted")

@@ -131,7 +131,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 	if !s.isStandalone {
 		c.Gateway = p.g.name
 	}
-	p.downlink = downlink.New(c)
+	p.downlink, p.sessions = downlink.New(c), sessions
 	store := session.New(session.Config{Table: sessions, Gateway: p.g.name, Logger: p.log,
 		Live: func() map[metadata.PartitionID]int64 { return p.mqtt.LivePositions() },
 		IsAlive: func(gateway string) bool {

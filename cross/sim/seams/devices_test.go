@@ -1,14 +1,17 @@
 package seams
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"time"
 
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	"cistern/cross/guarantees"
 	"cistern/gossip/retry"
 )
 
@@ -71,9 +74,8 @@ type client struct {
 
 var errGatewayDown = errors.New("the gateway is down")
 
-// connect connects to any gateway. The connection has no buffer towards the client, so a message arrives when it is read.
-func (s *site) connect(ctx context.Context, id string, hasSession bool) (c *client, isPresent bool, err error) {
-	p := s.anyGateway().running()
+// connect connects to a gateway's process, which may be nil. The connection has no buffer towards the client, so a message arrives when it is read.
+func (s *site) connect(ctx context.Context, p *process, id string, hasSession bool) (c *client, isPresent bool, err error) {
 	if p == nil {
 		return nil, false, errGatewayDown
 	}
@@ -129,8 +131,11 @@ func (c *client) request(b []byte) ([]byte, error) {
 func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	connectedAt := time.Now()
-	c, isPresent, err := s.connect(ctx, d.id, d.hasSession)
+	connectedAt, p := time.Now(), s.anyGateway().running()
+	if p != nil && s.hasStaleSession(p, d) && s.accept(guarantees.SessionStale) {
+		s.noteSession(d, false)
+	}
+	c, isPresent, err := s.connect(ctx, p, d.id, d.hasSession)
 	if c != nil {
 		defer c.Close()
 	}
@@ -168,8 +173,17 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	}
 }
 
-// noteSession notes the Session Present flag of a CONNACK, and reports whether the device has its subscription. A gateway that is
-// cut off may not know the session, and replaces it by a new one.
+// hasStaleSession reports whether a gateway lacks a device's subscription, which another one has or may have.
+func (s *site) hasStaleSession(p *process, d *subscriber) bool {
+	mayHaveIt := func(g *gateway) bool {
+		other := g.running()
+		return other == nil || bytes.Contains(other.sessions.Newest(d.id), []byte(d.filter))
+	}
+	isSubscribed := d.hasSession && !d.subscribedAt.IsZero()
+	return isSubscribed && !mayHaveIt(p.g) && slices.ContainsFunc(s.gateways, mayHaveIt)
+}
+
+// noteSession notes whether a gateway has found the device's session, and reports whether the device has its subscription.
 func (s *site) noteSession(d *subscriber, isPresent bool) bool {
 	s.traffic.mu.Lock()
 	defer s.traffic.mu.Unlock()
@@ -213,7 +227,7 @@ func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, connected
 func (s *site) publishLocally(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	c, _, err := s.connect(ctx, "panel", false)
+	c, _, err := s.connect(ctx, s.anyGateway().running(), "panel", false)
 	if c != nil {
 		defer c.Close()
 	}

@@ -79,7 +79,8 @@ type process struct {
 	cursors    *centre.Cursors
 	orphans    *centre.Orphans
 	drain      *drain.Drainer
-	logs       *sitelog.Logs // nil without commands, like downlink and mqtt
+	logs       *sitelog.Logs // nil without commands, like the next three
+	sessions   *table.Table
 	mqtt       *mqtt.Server
 	downlink   *downlink.Downlink
 	parts      []func(context.Context) error
