@@ -387,24 +387,36 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 		if !s.isNewer(earlier.n, x.n) || s.isExcused(other) {
 			continue
 		}
-		if !s.mayFollow(d, i, earlier) || !s.accept(guarantees.CommandUnordered) {
+		if !s.accept(s.whyFollows(d, i, earlier)) {
 			return fmt.Errorf("it came after the newer message %d, %v at %s", earlier.n, other, clockOf(earlier.at))
 		}
 	}
 	return nil
 }
 
-// mayFollow reports whether the message with an index may follow a newer one, since that came on an earlier connection.
-func (s *site) mayFollow(d *subscriber, i int, newer sighting) bool {
+// whyFollows returns the exception under which the message with an index may follow a newer one, which came on an earlier connection.
+func (s *site) whyFollows(d *subscriber, i int, newer sighting) guarantees.Exception {
 	x := d.seen[i]
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
+	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
+	isOfOlderSession := isOtherConnection && d.hasSession && newer.hasSubscribed
 	switch {
-	case m.isLocal: // it is older than the subscription
-		return isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
-	case m.addressee != d: // nothing records that a connection has skipped a copy
-		return isOtherConnection || newer.isDup
+	case isOfOlderSession && m.isLocal && m.from.Before(newer.connectedAt):
+		return guarantees.SessionStale
+	case predatesSubscription && (m.isLocal || x.lacksCommands):
+		return guarantees.CommandUnordered
+	case m.isLocal:
+	case m.addressee != d && (isOtherConnection || newer.isDup): // nothing records that a connection has skipped a copy
+		return guarantees.CommandUnordered
+	case s.wasPassedInStall(d, i):
+		return guarantees.CommandUnordered
 	}
-	// A local message has passed the command after the site had been stuck for 30 s.
+	return ""
+}
+
+// wasPassedInStall reports whether a local message has passed the command with an index after the site had been stuck for 30 s.
+func (s *site) wasPassedInStall(d *subscriber, i int) bool {
+	x := d.seen[i]
 	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
 		hasPassed := s.traffic.sent[earlier.n].isLocal && s.isNewer(earlier.n, x.n)
 		return hasPassed && earlier.connectedAt != x.connectedAt && earlier.at.Sub(earlier.connectedAt) >= 30*time.Second

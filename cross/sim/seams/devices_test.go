@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/cross/guarantees"
+	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 )
 
@@ -23,17 +24,25 @@ type subscriber struct {
 	hasSession bool
 
 	subscribedAt time.Time // when its present session was saved with the subscription, or zero
+	hasForked    bool      // it was at a gateway without its subscription, so the site may have two versions of its session
 	seen         []sighting
 }
 
 // sighting is the arrival of a message at a device.
 type sighting struct {
-	n           int    // index in traffic.sent
-	id          string // the user property with a command's id
-	at          time.Time
-	connectedAt time.Time
-	isDup       bool // it was sent on an earlier connection too
-	isAcked     bool // the device has begun to send its PUBACK
+	connection
+	n       int    // index in traffic.sent
+	id      string // the user property with a command's id
+	at      time.Time
+	isDup   bool // it was sent on an earlier connection too
+	isAcked bool // the device has begun to send its PUBACK
+}
+
+// connection describes how a device's connection began.
+type connection struct {
+	connectedAt   time.Time
+	hasSubscribed bool // it has sent a SUBSCRIBE
+	lacksCommands bool // its gateway could not know the end of the commands stream
 }
 
 func (d *subscriber) topic() string { return d.id + "/set" }
@@ -131,8 +140,13 @@ func (c *client) request(b []byte) ([]byte, error) {
 func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	connectedAt, p := time.Now(), s.anyGateway().running()
-	if p != nil && s.hasStaleSession(p, d) && s.accept(guarantees.SessionStale) {
+	p := s.anyGateway().running()
+	if p == nil {
+		return errGatewayDown
+	}
+	conn := connection{connectedAt: time.Now(), lacksCommands: p.lacksCommands()}
+	if s.hasStaleSession(p, d) && s.accept(guarantees.SessionStale) {
+		d.hasForked = true
 		s.noteSession(d, false)
 	}
 	c, isPresent, err := s.connect(ctx, p, d.id, d.hasSession)
@@ -142,7 +156,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	if err != nil {
 		return err
 	}
-	if !s.noteSession(d, isPresent) {
+	if conn.hasSubscribed = !s.noteSession(d, isPresent); conn.hasSubscribed {
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
@@ -165,7 +179,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		if err != nil {
 			return err
 		}
-		if ackID := s.notePacket(d, h, body, connectedAt, isCalm); ackID != 0 {
+		if ackID := s.notePacket(d, h, body, conn, isCalm); ackID != 0 {
 			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))
 		} else if h.Type == packet.TypePublish {
 			return errors.New("it crashes before the PUBACK")
@@ -173,14 +187,25 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	}
 }
 
-// hasStaleSession reports whether a gateway lacks a device's subscription, which another one has or may have.
+// hasStaleSession reports whether a gateway lacks a device's subscription, which another one may have, or may have replaced.
 func (s *site) hasStaleSession(p *process, d *subscriber) bool {
 	mayHaveIt := func(g *gateway) bool {
 		other := g.running()
 		return other == nil || bytes.Contains(other.sessions.Newest(d.id), []byte(d.filter))
 	}
 	isSubscribed := d.hasSession && !d.subscribedAt.IsZero()
-	return isSubscribed && !mayHaveIt(p.g) && slices.ContainsFunc(s.gateways, mayHaveIt)
+	isExplained := d.hasForked || slices.ContainsFunc(s.gateways, mayHaveIt)
+	return isSubscribed && !mayHaveIt(p.g) && isExplained
+}
+
+// lacksCommands reports whether the process is cut off from the leader of the commands stream, or there is none.
+func (p *process) lacksCommands() bool {
+	if p.s.isStandalone {
+		return false
+	}
+	image := p.s.image()
+	leader := image.Partition(metadata.PartitionID{Stream: metadata.OrdersStream}).Leader
+	return leader == metadata.NoNode || !p.hasQuorum() || p.reach(p.s.gatewayOf(image.Members[leader])) == nil
 }
 
 // noteSession notes whether a gateway has found the device's session, and reports whether the device has its subscription.
@@ -197,7 +222,7 @@ func (s *site) noteSession(d *subscriber, isPresent bool) bool {
 }
 
 // notePacket notes what a device has received. It returns the packet id to acknowledge, or 0.
-func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, connectedAt time.Time, isCalm bool) uint16 {
+func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn connection, isCalm bool) uint16 {
 	acks := isCalm || s.pick(20) > 0
 	s.traffic.mu.Lock()
 	defer s.traffic.mu.Unlock()
@@ -209,7 +234,7 @@ func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, connected
 	if h.Type != packet.TypePublish || p.Decode(packet.V5, h.Flags, body) != nil {
 		return 0
 	}
-	x := sighting{n: indexOf(p.Payload), at: time.Now(), connectedAt: connectedAt, isDup: p.Dup, isAcked: acks}
+	x := sighting{n: indexOf(p.Payload), at: time.Now(), connection: conn, isDup: p.Dup, isAcked: acks}
 	for name, value := range p.Properties.Users() {
 		if string(name) == message.HeaderCommand {
 			x.id = string(value)
