@@ -72,6 +72,7 @@ var (
 	NoMajority              = define("no-majority")
 	AllCompleteReplicasDown = define("all-complete-replicas-down")
 	BelowMinInsync          = define("below-min-insync")
+	LongestLogUnreadable    = define("longest-log-unreadable")
 	RepairWaits             = define("repair-waits")
 )
 
