@@ -61,7 +61,12 @@ func randomOptions(seed uint64) options {
 		}
 	}
 	o.hasCommands = o.flash > 1<<20 && r.IntN(2) == 0 // a small disk deletes local messages that wait
-	if !o.hasCommands && r.IntN(4) > 0 {              // the records stay, and most of them only in packed files
+	if o.hasCommands {
+		// Each ledger waits two minutes for the claim of a dead gateway, and a gateway whose disk has failed takes the
+		// ledger back two minutes after the repair.
+		o.settleWithin = 5 * time.Minute
+	}
+	if !o.hasCommands && r.IntN(4) > 0 { // the records stay, and most of them only in packed files
 		o.flash, c.RetentionTime = min(o.flash, 2<<20), time.Hour
 		if r.IntN(2) == 0 { // only one disk fails in a run
 			o.intervals[bitRot] = ms(1000, 5000)
