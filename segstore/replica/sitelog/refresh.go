@@ -2,6 +2,8 @@ package sitelog
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -15,10 +17,11 @@ const refreshTimeout = 2 * time.Second
 // watermark after the producer has its acknowledgment, so without Refresh a client may not find what it has just written.
 //
 // Once the returned channel is closed, HighWatermark is beyond every record that was acknowledged with acks=all before the call.
-// The result is nil if that is already so. If the leader can't be reached, the channel is closed within twice refreshTimeout,
-// and the high watermark stays: a stale read is better for devices than none. Concurrent calls share a request.
+// The result is nil if that is already so. If the leader can't be reached, the high watermark is that of an in-sync follower, which
+// may be a moment behind. Without one it stays, since a stale read is better for devices than none, and the channel is closed
+// within four times refreshTimeout. Concurrent calls share a request.
 func (l *Log) Refresh() <-chan struct{} {
-	if l.isCurrent() || l.remoteLeader() == metadata.NoNode {
+	if l.isCurrent() || len(l.refreshSources()) == 0 {
 		return nil
 	}
 	l.mu.Lock()
@@ -41,13 +44,20 @@ func (l *Log) isCurrent() bool {
 	return l.inSync && l.log.EndOffset() <= hw
 }
 
-// remoteLeader returns the partition's leader, or NoNode if that is this gateway or one that has failed to respond.
-func (l *Log) remoteLeader() metadata.NodeID {
+// refreshSources returns the gateways that know the high watermark better than this one, and have not failed to respond: the
+// leader, or else the in-sync followers.
+func (l *Log) refreshSources() []metadata.NodeID {
 	state, sources := l.cfg.Replicas.Image().Partition(l.id), l.sources()
-	if state == nil || len(sources) == 0 || sources[0] != state.Leader {
-		return metadata.NoNode
+	self, _ := l.cfg.Replicas.Self()
+	switch {
+	case state == nil:
+		return nil
+	case slices.Contains(sources, state.Leader):
+		return []metadata.NodeID{state.Leader}
+	case state.InISR(self):
+		return nil
 	}
-	return state.Leader
+	return slices.DeleteFunc(sources, func(n metadata.NodeID) bool { return !state.InISR(n) })
 }
 
 // runRefreshes sends one request after the other while callers wait. A caller can't use a request that was sent before its call.
@@ -60,21 +70,39 @@ func (l *Log) runRefreshes(ctx context.Context) {
 		if done == nil {
 			return
 		}
-		if leader := l.remoteLeader(); leader != metadata.NoNode {
-			l.refreshFrom(ctx, leader)
+		if !l.refreshFromAny(ctx) {
+			l.refreshFromAny(ctx) // now without the leader
 		}
 		close(done)
 	}
 }
 
-func (l *Log) refreshFrom(ctx context.Context, leader metadata.NodeID) {
+// refreshFromAny asks all refreshSources at once, and reports whether one has answered.
+func (l *Log) refreshFromAny(ctx context.Context) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var requests sync.WaitGroup
+	for _, n := range l.refreshSources() {
+		requests.Go(func() {
+			if l.refreshFrom(ctx, n) {
+				cancel()
+			} else if ctx.Err() == nil {
+				l.avoid(n)
+			}
+		})
+	}
+	requests.Wait()
+	return ctx.Err() != nil
+}
+
+// refreshFrom takes the high watermark of another gateway, and reports whether that has answered.
+func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
 	request := &replica.ReadRequest{Session: replica.NoFetchSession, Partitions: []replica.ReadFrom{{Partition: l.id, HighWatermark: -1}}}
-	a, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[leader], request)
+	a, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[n], request)
 	if err != nil || len(a.Partitions) != 1 || a.Partitions[0].Err != nil {
-		l.avoid(leader)
-		return
+		return false
 	}
 	l.HighWatermark() // takes that of the replica here, which may have moved meanwhile
 	l.mu.Lock()
@@ -83,4 +111,5 @@ func (l *Log) refreshFrom(ctx context.Context, leader metadata.NodeID) {
 		l.hw, l.isHere = hw, false // until the replica here catches up, Read fetches the difference
 		l.notify()
 	}
+	return true
 }

@@ -1,9 +1,12 @@
 package sitelog
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/gossip/metadata"
 )
 
 func refresh(log *Log) {
@@ -53,6 +56,21 @@ func TestRefreshWithoutLeader(t *testing.T) {
 		}
 		if waited := time.Since(began); waited > 2*refreshTimeout {
 			t.Errorf("waited %v, want at most %v", waited, 2*refreshTimeout)
+		}
+	})
+}
+
+// A gateway that has lost its link to the leader, and has no in-sync replica, learns the high watermark from a follower.
+func TestRefreshFromFollowers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 4, 1, 3)
+		n := site.nodes()[slices.IndexFunc(site.nodes(), func(n metadata.NodeID) bool { return !site.state(p).IsReplica(n) })]
+		log := site.open(n, p)
+		site.hanging.Store(int64(site.state(p).Leader))
+		site.produce(p, 1)
+		refresh(log)
+		if got := log.HighWatermark(); got != site.next {
+			t.Errorf("high watermark %d, want %d", got, site.next)
 		}
 	})
 }

@@ -31,6 +31,8 @@ type testSite struct {
 	mu     sync.Mutex
 	logs   map[metadata.NodeID]*Logs
 	silent map[metadata.NodeID]bool // these gateways neither answer nor reach the others
+
+	hanging atomic.Int64 // a metadata.NodeID: its answers to Read never arrive
 }
 
 // newSite returns a site, and the first partition of its stream. Records expire after a second.
@@ -131,7 +133,11 @@ func (p testPeers) at(to metadata.Member) *replica.Manager {
 func (p testPeers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
 	if m := p.at(to); m != nil {
 		p.listed.Add(int64(len(r.Partitions)))
-		if a := m.Read(ctx, r); p.at(to) != nil && ctx.Err() == nil {
+		a := m.Read(ctx, r)
+		if p.hanging.Load() == int64(to.ID) {
+			<-ctx.Done()
+		}
+		if p.at(to) != nil && ctx.Err() == nil {
 			return a, nil
 		}
 	}
