@@ -38,6 +38,8 @@ type Log struct {
 
 	isRefreshing bool          // runRefreshes runs
 	nextRefresh  chan struct{} // for the callers of Refresh whose request was not sent yet; nil if there are none
+	verifiedAt   time.Time     // when the last finished requests of Verify were sent
+	verifying    chan struct{} // closed when the open ones have finished; nil if none are open
 }
 
 // Open returns a partition's log as soon as its high watermark is known. Of the log's methods, only Read may wait.

@@ -70,19 +70,19 @@ func (l *Log) runRefreshes(ctx context.Context) {
 		if done == nil {
 			return
 		}
-		if !l.refreshFromAny(ctx) {
-			l.refreshFromAny(ctx) // now without the leader
+		if !l.refreshFromAny(ctx, l.refreshSources()) {
+			l.refreshFromAny(ctx, l.refreshSources()) // now without the leader
 		}
 		close(done)
 	}
 }
 
-// refreshFromAny asks all refreshSources at once, and reports whether one has answered.
-func (l *Log) refreshFromAny(ctx context.Context) bool {
+// refreshFromAny asks gateways in parallel. It returns when one has answered or ctx has ended, and reports whether that is so.
+func (l *Log) refreshFromAny(ctx context.Context, sources []metadata.NodeID) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var requests sync.WaitGroup
-	for _, n := range l.refreshSources() {
+	for _, n := range sources {
 		requests.Go(func() {
 			if l.refreshFrom(ctx, n) {
 				cancel()
@@ -112,4 +112,50 @@ func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 		l.notify()
 	}
 	return true
+}
+
+const (
+	// verifiedFor is how long a Verify counts. A site takes longer than this to go on without a gateway.
+	verifiedFor = time.Second
+	// verifyTimeout is below verifiedFor, so that callers get on if no gateway answers.
+	verifyTimeout = verifiedFor / 2
+)
+
+// Verify is like Refresh, but doesn't rely on this gateway's metadata. A gateway that was frozen or cut off believes for a while
+// that its replicas are in sync, and they catch up one by one. So Verify takes the high watermark of any other in-sync replica.
+//
+// It returns nil if that was tried within verifiedFor. Otherwise the channel is closed within verifyTimeout; call Verify again then.
+func (l *Log) Verify() <-chan struct{} {
+	self, _ := l.cfg.Replicas.Self()
+	state := l.cfg.Replicas.Image().Partition(l.id)
+	if state == nil || !slices.ContainsFunc(state.ISR, func(n metadata.NodeID) bool { return n != self }) {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	age := time.Since(l.verifiedAt)
+	if age >= verifiedFor/2 && l.verifying == nil { // early, so that a steady flow of messages never waits
+		l.startVerifying(slices.DeleteFunc(slices.Clone(state.ISR), func(n metadata.NodeID) bool { return n == self }))
+	}
+	if age < verifiedFor {
+		return nil
+	}
+	return l.verifying
+}
+
+// startVerifying sends the requests of Verify, unless the gateway is stopping. mu is held.
+func (l *Log) startVerifying(sources []metadata.NodeID) {
+	began, done := time.Now(), make(chan struct{}) // the process may be frozen again before the answer
+	isRunning := l.cfg.Replicas.Go(func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
+		defer cancel()
+		l.refreshFromAny(ctx, sources)
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.verifiedAt, l.verifying = began, nil
+		close(done)
+	})
+	if isRunning {
+		l.verifying = done
+	}
 }

@@ -74,3 +74,28 @@ func TestRefreshFromFollowers(t *testing.T) {
 		}
 	})
 }
+
+// Verify asks another gateway even if the replica here seems to be in sync, at most once in a while, and never waits for long.
+func TestVerify(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 2, 1, 2)
+		leader := site.state(p).Leader
+		log := site.open(3-leader, p)
+		site.produce(p, 1)
+		if log.HighWatermark() == site.next {
+			t.Fatal("the follower's high watermark does not lag, so Verify is not tested")
+		}
+		<-log.Verify()
+		if got := log.HighWatermark(); got != site.next || log.Verify() != nil {
+			t.Errorf("high watermark %d, want %d and no further request", got, site.next)
+		}
+
+		site.hanging.Store(int64(leader))
+		time.Sleep(verifiedFor)
+		began := time.Now()
+		<-log.Verify()
+		if waited := time.Since(began); waited != verifyTimeout || log.Verify() != nil {
+			t.Errorf("waited %s for a gateway that doesn't answer, want %s and no further wait", waited, verifyTimeout)
+		}
+	})
+}
