@@ -553,12 +553,14 @@ func TestSecondUserOfAClientID(t *testing.T) {
 		t.Helper()
 		return connectPress(t, a, pressOptions{id: id, user: user, filter: id + "/set", isClean: isClean})
 	}
-	const unproven = "the client that has acknowledged it may not be the device, since user "
+	const unproven = "the client that has responded may not be the device, since user "
 
 	connect("gone", "plant", true).off()
 	forger := connect("gone", "display", true)
 	s.store("gone/set", "forged", "cistern.device=gone")
 	forger.expect("forged")
+	s.store("gone/set", "declined", "cistern.device=gone")
+	forger.ack(forger.receive("declined"), packet.UnspecifiedError)
 
 	connect("late", "display", true).off()
 	late := connect("late", "plant", false)
@@ -576,6 +578,7 @@ func TestSecondUserOfAClientID(t *testing.T) {
 	}
 
 	s.expect("forged", `unknown gone display `+unproven+`"plant"`)
+	s.expect("declined", `unknown gone display `+unproven+`"plant"`)
 	s.expect("to the topic", `unknown late plant `+unproven+`"display"`)
 	s.expect("to the device", `unknown late plant `+unproven+`"display"`)
 	for _, id := range []string{"asleep", "third"} {
@@ -620,6 +623,26 @@ func TestRetainedMessageFollowsNoNewerOne(t *testing.T) {
 	for _, filter := range []string{"a/set", "b/set", "c/set"} {
 		p.subscribeTo(filter, 1)
 	}
+	p.expect("last")
+}
+
+// The same holds for an unacknowledged command that is repeated. The second repeat waits for the first PUBACK.
+func TestRetainedMessageFollowsNoRepeat(t *testing.T) {
+	t.Parallel()
+	s := newSender(t, 1)
+	a, _ := s.start("")
+	p := newPress(t, a, "press", "press/set")
+	s.store("press/set", "run", "mqtt.retain=1")
+	p.expect("run")
+	p.subscribeTo("lamp/set", 1)
+	s.store("lamp/set", "on")
+	p.receive("on")
+	s.store("press/set", "stop")
+	p.receive("stop")
+	p.off()
+	p = connectPress(t, a, pressOptions{id: "press", filter: "press/set", receiveMaximum: 1})
+	p.expect("on", "stop")
+	s.store("press/set", "last")
 	p.expect("last")
 }
 

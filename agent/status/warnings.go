@@ -222,7 +222,7 @@ var (
 	CommandsMissing = define("COMMANDS_MISSING", Warn, "commands may be missing",
 		"Check the devices of commands that have no final receipt, and send these again if they are still needed. The warning ends after a day.")
 	CommandsHeldBack = define("COMMANDS_HELD_BACK", Warn, "commands are held back, since they may not be new",
-		"That is expected at a new site, and after a disk was replaced or restored. Check the devices, and send again what is still needed; the warning ends after a day.")
+		"That is expected at a new site, or with a new or restored disk; otherwise another site has this name. Check the devices, and send again what is still needed; the warning ends after a day.")
 	CommandsRejected = define("COMMANDS_REJECTED", Warn, "commands are rejected",
 		"Correct the sender, the device's subscription, or allow in [downlink]: see docs/commands.md. The warning ends after an hour.")
 	CommandsUndelivered = define("COMMANDS_UNDELIVERED", Warn, "commands have expired, or were not acknowledged",

@@ -99,11 +99,11 @@ func (c *claim) Begin() bool {
 // Acknowledged implements mqtt.CommandClaim.
 func (c *claim) Acknowledged(reason packet.Reason) {
 	switch rival, hasRival := c.gate.Rival(c.topic); {
+	case hasRival:
+		c.end(noteUnproven, fmt.Sprintf("the client that has responded may not be the device, since user %q has its client id too. "+
+			"Give each device an id of its own, or name its user after its id. Or stop the other client, and run `cistern devices forget ID`", rival))
 	case reason.Failed():
 		c.end(noteDeclined, fmt.Sprintf("the device has responded with %q", reason.String()))
-	case hasRival:
-		c.end(noteUnproven, fmt.Sprintf("the client that has acknowledged it may not be the device, since user %q has its client id too. "+
-			"Give each device an id of its own, or name its user after its id, and then run `cistern devices forget`", rival))
 	default:
 		c.end(noteAcknowledged, "")
 	}

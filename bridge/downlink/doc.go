@@ -38,7 +38,8 @@
 // # Order
 //
 // Local messages on a command's topic are in other partitions. The command has their high watermarks, a message.Barrier, and a
-// subscriber's gate merges the two by it: see gate.go. No clock is involved.
+// subscriber's gate merges the two by it: see gate.go. No clock is involved. The gate has to know of all earlier commands, so
+// before a local message it asks another gateway for the end of the stream, at most twice a second. That costs a round trip.
 //
 // # Time
 //

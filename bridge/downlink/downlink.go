@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/bridge/admission"
@@ -68,15 +69,16 @@ type Subscribers interface {
 
 // Downlink is the downlink at one gateway. It implements mqtt.Commands.
 type Downlink struct {
-	c          Config
-	started    time.Time
-	index      index
-	claims     *claims
-	clock      clock
-	stalls     stalls
-	ledgerWork chan struct{} // has a value when the ledger has to take a step
-	limiter    *admission.LogLimiter
-	timeWaited time.Duration // see Inbox.AwaitTime
+	c           Config
+	started     time.Time
+	index       index
+	claims      *claims
+	clock       clock
+	stalls      stalls
+	ledgerWork  chan struct{} // has a value when the ledger has to take a step
+	limiter     *admission.LogLimiter
+	timeWaited  time.Duration         // see Inbox.AwaitTime
+	diskChecked atomic.Pointer[int64] // the end of the commands stream when the source had first found its position; nil before
 
 	mu           sync.Mutex
 	isReading    bool
@@ -117,6 +119,20 @@ func (d *Downlink) Run(ctx context.Context, s Subscribers) error {
 	stopWriting()
 	running.Wait()
 	return nil
+}
+
+// diskCheckTime limits the wait of awaitsDiskCheck. It is below stallTime, so that no local message overtakes a command meanwhile.
+const diskCheckTime = 4 * time.Second
+
+// awaitsDiskCheck reports whether a standalone gateway has just started, and has yet to learn from the upstream whether its disk is
+// an old image. Devices reconnect faster than that. On a site, the other replicas correct a restored disk.
+func (d *Downlink) awaitsDiskCheck() bool {
+	isStandaloneReader := d.c.Gateway == "" && d.c.Source != nil
+	if !isStandaloneReader || time.Since(d.started) >= diskCheckTime {
+		return false
+	}
+	end := d.diskChecked.Load()
+	return end == nil || d.index.end() < *end
 }
 
 // pinInterval is the time after which a new replica of the commands stream is pinned.

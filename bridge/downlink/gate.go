@@ -180,6 +180,8 @@ func (g *gate) admitCommand(m *message.Message, d fanout.Delivery, isOrdered boo
 		return g.drop(m, d, heldUp)
 	}
 
+	awaitsDiskCheck := g.d.awaitsDiskCheck() // before the entry, which the check may withdraw
+
 	// The order of these three reads matters: see "One state" in the package's comment. The ledger deletes a note only after it
 	// has changed the entry.
 	c := g.claims[m.Offset]
@@ -216,6 +218,8 @@ func (g *gate) admitCommand(m *message.Message, d fanout.Delivery, isOrdered boo
 			g.d.claims.putNote(noteKey(m.Offset, withdrawnName), &note{Kind: noteWithdrawn, State: Expired, Reason: expiryPassed})
 		}
 		return g.skip(m)
+	case awaitsDiskCheck:
+		return g.wait(diskCheckPause)
 	case needsClaim && c == nil:
 		c = g.claim(m, d, by)
 		isClaimed = c != nil && c.isFree
@@ -232,6 +236,9 @@ func (g *gate) admitCommand(m *message.Message, d fanout.Delivery, isOrdered boo
 	return mqtt.Admission{Message: local}
 }
 
+// diskCheckPause makes a gate check ten times a second whether the disk check has ended.
+const diskCheckPause = 400 * time.Millisecond
+
 // claimPause makes a gate check rarely while it waits for a claim, since the table wakes it.
 const claimPause = 500 * time.Millisecond
 
@@ -245,13 +252,17 @@ func (g *gate) getsSettled(m *message.Message, e *entry, by receiver) bool {
 		// of the acknowledgment yet, the device must not end on that message.
 		later, _ := g.d.index.from(m.Topic, m.Offset+1, math.MaxInt)
 		isLast := !slices.ContainsFunc(later, func(e *entry) bool { return e.isDeliveredTo(by) })
-		return e.State == Delivered && isLast && g.hasGotOlder(m.Topic, m.Offset)
+		followsOlder := g.hasGotOlder(m.Topic, m.Offset) || g.newest.isLocalBefore(m)
+		return e.State == Delivered && isLast && followsOlder
 	}
 	return e.Device == "" || e.By.Client == by.Client // another subscriber of exactly this topic, or another user with this id
 }
 
 // admitRetained decides on a retained command for a new subscription. It is delivered whatever its state, as MQTT requires.
 func (g *gate) admitRetained(m *message.Message, d fanout.Delivery) mqtt.Admission {
+	if g.d.awaitsDiskCheck() {
+		return g.wait(diskCheckPause)
+	}
 	if g.d.index.isStale(m.Offset) || g.d.isForbidden(m.Topic) {
 		return g.skip(m)
 	}
@@ -293,7 +304,13 @@ func (g *gate) admitRetained(m *message.Message, d fanout.Delivery) mqtt.Admissi
 
 // admitMessage decides on a local message on a topic that commands may have. p is the subscriber's progress in the commands stream.
 func (g *gate) admitMessage(m *message.Message, d fanout.Delivery, p fanout.Progress) mqtt.Admission {
+	if hasRecord(m) && g.awaitsVerification(p.Log) {
+		return mqtt.Admission{MustWait: true}
+	}
 	next, end := p.Next, p.End
+	if p.Log != nil { // a verification may have ended since
+		end = p.Log.HighWatermark()
+	}
 	if log := g.d.c.Store.Log(commandsPartition); log != nil { // it has records before it knows that they are committed
 		end = max(end, log.EndOffset())
 	}
@@ -326,6 +343,25 @@ func (g *gate) admitMessage(m *message.Message, d fanout.Delivery, p fanout.Prog
 		g.commands, g.overtaken = stall{}, nil
 	}
 	return g.admitOlder(m, d, entries)
+}
+
+// awaitsVerification reports whether this gateway first has to ask the others for the end of the commands stream. It may be
+// catching up after a pause, and have a local message before the commands that precede it. The subscriber is resumed then.
+func (g *gate) awaitsVerification(log fanout.Log) bool {
+	replicated, ok := log.(interface{ Verify() <-chan struct{} })
+	if !ok {
+		return false
+	}
+	done := replicated.Verify()
+	if done == nil {
+		return false
+	}
+	g.alarm.set(stallTime)
+	go func() {
+		<-done
+		g.alarm.ringIfSet()
+	}()
+	return true
 }
 
 // precedes reports whether the site accepted a command before a local message. A message without a record was published just now.

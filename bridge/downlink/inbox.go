@@ -106,7 +106,11 @@ func (in *Inbox) History(partition int32) (History, error) {
 }
 
 // Connected reports that the source has reached the upstream, and waits for commands.
-func (in *Inbox) Connected() { in.d.setReading(nil) }
+func (in *Inbox) Connected() {
+	end := in.end
+	in.d.diskChecked.CompareAndSwap(nil, &end)
+	in.d.setReading(nil)
+}
 
 // NoteNamesake reports that another site with the same name reads the same commands.
 func (in *Inbox) NoteNamesake() {

@@ -612,7 +612,7 @@ func (l *ledger) book(r *batch.Record) bool {
 	case key == keySkipped, l.find(r.Offset) != nil: // a write has failed between the entry and the checkpoint
 	case key == keyGap:
 		l.noteGap(text)
-	case key == keyRestored && !l.withdrawAll(0, r.Offset, "the site's disk is an old image, and it may have been delivered since"):
+	case key == keyRestored && !l.withdrawAll(0, r.Offset, "the site's disk is an old image, or another site has its name; so it may have been delivered since"):
 		return false
 	case key == keyRestored, key == keyUnproven:
 		if key == keyRestored {

@@ -56,3 +56,10 @@ func (n *newestMessages) supersedes(m *message.Message) bool {
 	barrier, ok := m.Command.After.In(got.partition)
 	return ok && barrier <= got.offset
 }
+
+// isLocalBefore reports whether the connection's last message on a command's topic is an older local one.
+func (n *newestMessages) isLocalBefore(command *message.Message) bool {
+	got := n.byTopic[command.Topic]
+	barrier, ok := command.Command.After.In(got.partition)
+	return ok && got.offset < barrier
+}

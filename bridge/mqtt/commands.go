@@ -92,10 +92,16 @@ type outgoingCommand struct {
 
 // admit asks the gate about a message, unless that has nothing to do with commands. mu is held.
 func (c *conn) admit(m *message.Message, delivery fanout.Delivery) Admission {
-	if gate := c.gateFor(m); gate != nil {
-		return gate.Admit(m, delivery)
+	gate := c.gateFor(m)
+	isInLog := m.Partition.Stream != ""
+	canWait := delivery.Retained || isInLog && delivery.Share == nil
+	switch {
+	case gate == nil:
+		return Admission{Message: m}
+	case len(c.deliveries.unsent) > 0 && canWait: // the gate must see messages in the order in which they are sent; see resend
+		return Admission{MustWait: true}
 	}
-	return Admission{Message: m}
+	return gate.Admit(m, delivery)
 }
 
 // gateFor returns the connection's gate, or nil if the message doesn't have to pass it. mu is held.

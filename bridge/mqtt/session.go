@@ -150,6 +150,9 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 		d.unsent = d.unsent[1:]
 		c.repeat(next, a, delivery)
 	}
+	if d.commands != nil {
+		d.reader.Resume() // see admit
+	}
 	c.fillOutput()
 	c.flush()
 }

@@ -644,7 +644,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: commands are held back, since they may not be new"
-          description: "That is expected at a new site, and after a disk was replaced or restored. Check the devices, and send again what is still needed; the warning ends after a day. `cistern status` has the details."
+          description: "That is expected at a new site, or with a new or restored disk; otherwise another site has this name. Check the devices, and send again what is still needed; the warning ends after a day. `cistern status` has the details."
       - alert: CisternCommandsRejected
         expr: cistern_warning{code="COMMANDS_REJECTED"} == 1
         for: 15m

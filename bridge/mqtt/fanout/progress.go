@@ -9,6 +9,7 @@ type Progress struct {
 
 	// The start offset and the high watermark of the partition; 0 while it can't be read.
 	Start, End int64
+	Log        Log // nil while the partition can't be read
 }
 
 // Progress returns the reader's progress in a partition. ok is false if no subscription reads the partition, or if its first
@@ -20,7 +21,8 @@ func (r *Reader) Progress(id metadata.PartitionID) (p Progress, ok bool) {
 	for _, pr := range r.partitions {
 		if pr.partition.id == id {
 			p = pr.progress()
-			p.Start, p.End = pr.partition.log.StartOffset(), pr.partition.log.HighWatermark()
+			p.Log = pr.partition.log
+			p.Start, p.End = p.Log.StartOffset(), p.Log.HighWatermark()
 			return p, true
 		}
 	}

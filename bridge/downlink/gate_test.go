@@ -1,0 +1,42 @@
+package downlink
+
+import (
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/message"
+)
+
+// A standalone gateway holds its stored commands until it knows whether its disk is an old image, or has no uplink.
+func TestStoredCommandsWaitForTheDiskCheck(t *testing.T) {
+	for name, end := range map[string]func(*Downlink){
+		"without an uplink": func(*Downlink) { time.Sleep(diskCheckTime) },
+		"with an old image": func(d *Downlink) {
+			(&Inbox{d: d, end: 2}).Connected()
+			if !d.awaitsDiskCheck() {
+				t.Error("the wait ends before the ledger has read the result of the check")
+			}
+			d.index.next = 2
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			d := &Downlink{started: time.Now(), c: Config{Source: struct{ Source }{}, Logger: slog.New(slog.DiscardHandler)}}
+			d.index.stale = 1
+			g := d.NewGate(mqtt.CommandSubscriber{Resume: func() {}})
+			defer g.Close()
+			admit := func() mqtt.Admission {
+				return g.Admit(&message.Message{Topic: "valve/set", Command: &message.Command{}}, fanout.Delivery{Retained: true})
+			}
+			if !admit().MustWait {
+				t.Errorf("%s: a retained command doesn't wait", name)
+			}
+			if end(d); admit().MustWait {
+				t.Errorf("%s: a retained command still waits", name)
+			}
+		})
+	}
+}
