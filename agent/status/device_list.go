@@ -113,7 +113,8 @@ func (l *DeviceList) sort() {
 
 // mergeDevices returns the list of a site, from those of its gateways. Each of them lists all devices that are away.
 func mergeDevices(replies []Reply[*DeviceList]) *DeviceList {
-	all, away, present := &DeviceList{Devices: []Device{}}, map[string]Device{}, map[string]bool{}
+	type key struct{ client, user string } // client ids are scoped by user
+	all, away, present := &DeviceList{Devices: []Device{}}, map[key]Device{}, map[key]bool{}
 	for _, r := range replies {
 		if r.Err != nil || r.Answer == nil {
 			all.Unasked = append(all.Unasked, r.Gateway)
@@ -122,16 +123,16 @@ func mergeDevices(replies []Reply[*DeviceList]) *DeviceList {
 		all.Total += r.Answer.Total - r.Answer.Away
 		all.Away = max(all.Away, r.Answer.Away)
 		for _, d := range r.Answer.Devices {
-			if !d.isAway() {
-				d.Gateway, present[d.Client] = r.Gateway, true
+			if k := (key{d.Client, d.User}); !d.isAway() {
+				d.Gateway, present[k] = r.Gateway, true
 				all.Devices = append(all.Devices, d)
-			} else if !d.Seen.Before(away[d.Client].Seen) {
-				away[d.Client] = d
+			} else if !d.Seen.Before(away[k].Seen) {
+				away[k] = d
 			}
 		}
 	}
 	all.Total += all.Away
-	maps.DeleteFunc(away, func(client string, _ Device) bool { return present[client] })
+	maps.DeleteFunc(away, func(k key, _ Device) bool { return present[k] })
 	all.Devices = slices.AppendSeq(all.Devices, maps.Values(away))
 	if len(all.Devices) < DevicesMax { // no list was cut
 		all.Total, all.Away = len(all.Devices), len(away)

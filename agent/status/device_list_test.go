@@ -86,3 +86,13 @@ func TestLongListOfDevices(t *testing.T) {
 		}
 	}
 }
+
+// A client that uses the id of another user doesn't hide that user's session.
+func TestMergeDevicesOfTwoUsers(t *testing.T) {
+	l := mergeDevices([]Reply[*DeviceList]{{Gateway: "a", Answer: &DeviceList{Total: 2, Away: 1, Devices: []Device{
+		{Device: mqtt.Device{Client: "plc", User: "plant"}}, {Device: mqtt.Device{Client: "plc", User: "display", Connected: true}},
+	}}}})
+	if l.Total != 2 || l.Away != 1 {
+		t.Errorf("got %+v, want both users", l)
+	}
+}
