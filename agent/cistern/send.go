@@ -68,7 +68,7 @@ func newSend() *cobra.Command {
 	s.centre.add(c)
 	s.desk.add(c)
 	flags := c.Flags()
-	flags.DurationVar(&s.command.Expiry, "expiry", 0, "the `TIME` after which it expires (default 24h)")
+	flags.Var((*durationFlag)(&s.command.Expiry), "expiry", "the `TIME` after which it expires (default 24h)")
 	flags.IntVar(&s.command.QoS, "qos", 1, "the `QOS`: 0, 1 or 2")
 	flags.BoolVar(&s.command.Retain, "retain", false, "keep it for later subscribers, by default for ever")
 	flags.StringVar(&s.command.Device, "device", "", "the client `ID` of the device")
@@ -84,8 +84,27 @@ type deskFlags struct {
 
 func (f *deskFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.site, "site", "", "the site's `NAME`, if not that of --config")
-	c.Flags().DurationVar(&f.wait, "wait", time.Minute, "the longest `TIME` to wait, or 0 (default 1m)")
+	f.wait = time.Minute
+	c.Flags().Var((*durationFlag)(&f.wait), "wait", "the longest `TIME` to wait, or 0 (default 1m)")
 	c.Flags().Lookup("wait").DefValue = "0" // the help would print 1m0s
+}
+
+// durationFlag is a flag that takes the same durations as the configuration, such as 7d.
+type durationFlag time.Duration
+
+func (d *durationFlag) Type() string { return "duration" }
+
+func (d *durationFlag) String() string {
+	if *d == 0 {
+		return "0" // the help then prints no default
+	}
+	return time.Duration(*d).String()
+}
+
+func (d *durationFlag) Set(text string) error {
+	parsed, err := config.ParseDuration(text)
+	*d = durationFlag(parsed)
+	return err
 }
 
 func (s *sendCommand) run(c *cobra.Command, args []string) error {
