@@ -394,7 +394,7 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 	return nil
 }
 
-// whyFollows returns the exception under which the message with an index may follow a newer one, which came on an earlier connection.
+// whyFollows returns the exception under which the message with an index may follow a newer one, or "".
 func (s *site) whyFollows(d *subscriber, i int, newer sighting) guarantees.Exception {
 	x := d.seen[i]
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
@@ -404,6 +404,8 @@ func (s *site) whyFollows(d *subscriber, i int, newer sighting) guarantees.Excep
 	case isOfOlderSession && m.isLocal && m.from.Before(newer.connectedAt):
 		return guarantees.SessionStale
 	case predatesSubscription && (m.isLocal || x.lacksCommands):
+		return guarantees.CommandUnordered
+	case m.isLocal && !s.traffic.sent[newer.n].isLocal && s.anyDiskLied(m.span): // the command's barrier is the end of that disk's log
 		return guarantees.CommandUnordered
 	case m.isLocal:
 	case m.addressee != d && (isOtherConnection || newer.isDup): // nothing records that a connection has skipped a copy

@@ -137,10 +137,21 @@ func (s *site) onlyDiskLied(id metadata.PartitionID, during span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.lies, func(l *lie) bool {
-		wasAcked := !during.to.IsZero() && during.to.Before(l.flushed)
 		x := l.partitions[id]
-		return x != nil && x.isAlone && !wasAcked && !during.from.After(l.cut)
+		return x != nil && x.isAlone && l.mayHaveLost(during)
 	})
+}
+
+// anyDiskLied reports whether a record was under way during the lost writes of a disk.
+func (s *site) anyDiskLied(during span) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.lies, func(l *lie) bool { return l.mayHaveLost(during) })
+}
+
+func (l *lie) mayHaveLost(during span) bool {
+	wasAcked := !during.to.IsZero() && during.to.Before(l.flushed)
+	return !wasAcked && !during.from.After(l.cut)
 }
 
 // noteUnproven implements drain.Config.OnUnproven. It marks the records that the gateway reports.
