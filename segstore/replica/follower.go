@@ -212,20 +212,20 @@ func (p *Partition) AdmitTruncation(s *FollowerStep) error {
 		return fmt.Errorf("%s: the cut to %d, from epoch %d, comes too late: %w", p.id, s.Offset, s.LeaderEpoch, ErrFencedLeaderEpoch)
 	}
 	p.truncating, p.truncateTo, p.restartProducers = true, s.Offset, s.producers
-	p.rollback(s.Offset)
+	p.rollbackForTruncation(s.Offset)
 	return nil
 }
 
 // Truncated is called when a Truncate is on flash.
 func (p *Partition) Truncated(to int64) Effects {
-	p.truncating = false
+	p.truncating, p.untruncated = false, nil
 	p.rollback(to)
 	return p.updateWatermark(Effects{})
 }
 
 // Restarted is called when a Restart is on flash.
 func (p *Partition) Restarted(at int64) Effects {
-	p.truncating = false
+	p.truncating, p.untruncated = false, nil
 	p.producers = NewProducers()
 	if t, err := DecodeProducers(p.restartProducers); err == nil && t.End() <= at {
 		p.producers = t

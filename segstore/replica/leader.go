@@ -155,8 +155,33 @@ func (p *Partition) countLagging(now time.Duration) {
 // rollback removes batches from offset base on from the table of producers: they were not written,
 // or were cut off.
 func (p *Partition) rollback(base int64) {
+	p.undoFailedTruncation()
 	if !p.without(WithoutProducerRollback) && p.producers.End() > base {
 		p.producers.Rollback(base)
+	}
+}
+
+// untruncated is the table of producers of a log that is about to be truncated, and the end of that log.
+type untruncated struct {
+	producers *Producers
+	end       int64
+	epoch     int32
+}
+
+// rollbackForTruncation is rollback for batches that are on flash. They stay there if the truncation can't be written.
+func (p *Partition) rollbackForTruncation(to int64) {
+	p.undoFailedTruncation()
+	end := p.log.PlacedOffset()
+	before := &untruncated{p.producers.upTo(end), end, p.log.LastEpoch()}
+	p.rollback(to)
+	p.untruncated = before
+}
+
+// undoFailedTruncation restores the table of producers if the log still ends as it did before its last truncation. Otherwise a
+// retry of one of its last batches would be appended again.
+func (p *Partition) undoFailedTruncation() {
+	if u := p.untruncated; u != nil && u.end == p.log.PlacedOffset() && u.epoch == p.log.LastEpoch() {
+		p.producers, p.untruncated = u.producers, nil
 	}
 }
 

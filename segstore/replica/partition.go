@@ -72,7 +72,8 @@ type Partition struct {
 	truncating bool  // a truncation or restart is placed and not yet synced
 	truncateTo int64 // the synced end is at most this until then
 
-	restartProducers []byte // the encoded table of producers after the restart that is placed
+	untruncated      *untruncated // nil once the last truncation is known to be on flash
+	restartProducers []byte       // the encoded table of producers after the restart that is placed
 
 	leadState   // while role is RoleLeader
 	followState // while role is RoleFollower
@@ -238,6 +239,7 @@ func (p *Partition) Synced(now time.Duration) Effects { return p.act(now, Effect
 // may have the batches already, and the same offsets must not get other batches in the same epoch.
 func (p *Partition) Failed(now time.Duration) Effects {
 	p.truncating = false
+	p.undoFailedTruncation()
 	p.producers.Rollback(p.log.PlacedOffset())
 	if p.opt.IsAlone {
 		return p.act(now, Effects{})
@@ -254,7 +256,7 @@ func (p *Partition) AdmitLeave() error {
 	if p.known {
 		return fmt.Errorf("%s: the site has a replica here again: %w", p.id, ErrFencedLeaderEpoch)
 	}
-	p.rollback(p.hw)
+	p.rollbackForTruncation(p.hw)
 	return nil
 }
 

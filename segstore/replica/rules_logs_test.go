@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"cistern/gossip/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -253,4 +254,29 @@ func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
 	}
 	site.follow(A, B)
 	site.wantEqualLogs(A, B, C)
+}
+
+// B's truncation can't be written, so its log keeps the batch. When B leads next, a retry of that batch is a duplicate.
+func TestFailedTruncationKeepsProducers(t *testing.T) {
+	for _, isReported := range []bool{true, false} { // B may lead before its fetcher has the result of the commit
+		site, producer := newManualSite(t, 0), batch.Producer{ID: 7}
+		site.elect(B, allGateways, allGateways...)
+		site.replicate(1, B, A, C)
+		await.NoError(t, site.tryAppend(B, metadata.AcksAll, producer))
+		site.sync(B)
+		site.elect(A, allGateways, allGateways...)
+		r := site.request(B)
+		a := site.answer(A, B, r)
+		s := site.gateways[B].Fetched(site.now, r, &a)
+		if err := site.gateways[B].AdmitTruncation(&s); !s.Truncate || err != nil {
+			t.Fatalf("step %+v, %v; want a truncation", s, err)
+		}
+		if isReported {
+			site.gateways[B].Failed(site.now)
+		}
+		site.elect(B, allGateways, allGateways...)
+		if err := site.tryAppend(B, metadata.AcksAll, producer); !isDuplicate(err) {
+			t.Errorf("retry after a failed truncation: %v, want a duplicate", err)
+		}
+	}
 }
