@@ -65,10 +65,15 @@ func (s *Site) CheckServing() error {
 	return nil
 }
 
+// RaftLeader implements floating.Site.
+func (s *Site) RaftLeader() string {
+	name, _ := s.Quorum.Leader()
+	return name
+}
+
 // Fitness implements floating.Site.
 func (s *Site) Fitness() (floating.Fitness, string) {
-	leader, _ := s.Quorum.Leader()
-	f := fitnessFacts{name: s.name, image: s.Quorum.Image(), raftLeader: leader, present: s.presentMembers(),
+	f := fitnessFacts{name: s.name, image: s.Quorum.Image(), raftLeader: s.RaftLeader(), present: s.presentMembers(),
 		diskFails: s.store.WritesFail() || s.raft.IsStuck(), pendingFlush: max(s.store.PendingFlush(), s.raft.PendingFlush()),
 		diskFull: s.store.IsFull() || s.cfg.RejectsForSpace(), listenerFault: s.cfg.ListenerFault()}
 	if reached := s.reached.Load(); reached != nil {

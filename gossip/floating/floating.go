@@ -21,6 +21,8 @@ type Site interface {
 	CheckServing() error
 	// Fitness returns how well this gateway can acknowledge messages now, and its fault unless it is Fit.
 	Fitness() (f Fitness, fault string)
+	// RaftLeader returns the gateway that this one takes for the raft leader, or "".
+	RaftLeader() string
 }
 
 // Transport carries authenticated messages between gateways. It may lose, repeat and reorder them. gossip.Membership is one.

@@ -52,6 +52,9 @@ func (l *lease) offerIfFitter(renewal message, now time.Time) {
 	if renewal.Fitness == Fit {
 		return
 	}
+	if renewal.Fitness == Isolated && renewal.From == l.site.RaftLeader() {
+		return // this gateway has lost the quorum too; since heartbeats are rare, it takes longer than handoverAfter to notice
+	}
 	isResting := now.Before(l.sendAt) // after a failed attempt
 	if isResting || l.checkAble() != nil {
 		return

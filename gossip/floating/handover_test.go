@@ -48,6 +48,12 @@ func TestAddressStaysWithoutFitterGateway(t *testing.T) {
 			holder.fitness, others[0].checkErr, others[1].onlyVotes = Unfit, errKernel, true
 			others[1].start()
 		},
+		"the others still take the holder for the raft leader": func(c *cluster, holder *node) {
+			holder.fitness = Isolated
+			for _, n := range c.others(holder) {
+				n.raftLeader = holder.name
+			}
+		},
 		"the holder notices each election first": func(c *cluster, holder *node) {
 			for range 20 {
 				holder.fitness = Isolated

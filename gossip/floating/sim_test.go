@@ -47,6 +47,7 @@ type node struct {
 	pausedUntil time.Duration
 	hasUntil    time.Duration // its kernel has the address
 	onlyVotes   bool
+	raftLeader  string
 	checkErr    error
 	holdErr     error
 	dropErr     error
@@ -187,6 +188,8 @@ func (n *node) Voters() (string, []string) { return "site", slices.Clone(n.voter
 func (n *node) CheckServing() error        { return nil }
 func (n *node) check() error               { return n.checkErr }
 func (n *node) probe() error               { return nil }
+
+func (n *node) RaftLeader() string { return n.raftLeader }
 
 func (n *node) Fitness() (Fitness, string) { return n.fitness, "its disk hangs" }
 func (n *node) hearsWhileHolding() bool    { return !n.isIPv6 }
