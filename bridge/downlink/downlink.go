@@ -61,6 +61,13 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+// replicatedLog is a log of Config.Logs that has replicas on other gateways. *sitelog.Log implements it, and describes the methods.
+type replicatedLog interface {
+	AckedBelow() int64
+	EndsBefore(ctx context.Context, offset int64) bool
+	Verify() <-chan struct{}
+}
+
 // Subscribers finds the addressees of commands. *mqtt.Server implements it.
 type Subscribers interface {
 	IsAwaitedHere(*mqtt.PendingCommand) bool

@@ -348,7 +348,7 @@ func (g *gate) admitMessage(m *message.Message, d fanout.Delivery, p fanout.Prog
 // awaitsVerification reports whether this gateway first has to ask the others for the end of the commands stream. It may be
 // catching up after a pause, and have a local message before the commands that precede it. The subscriber is resumed then.
 func (g *gate) awaitsVerification(log fanout.Log) bool {
-	replicated, ok := log.(interface{ Verify() <-chan struct{} })
+	replicated, ok := log.(replicatedLog)
 	if !ok {
 		return false
 	}

@@ -282,12 +282,12 @@ func currentWatermark(log fanout.Log) int64 {
 			<-done
 		}
 	}
-	// A leader that has died may have acknowledged records which the replica here has, and doesn't know to be committed.
-	if local, ok := log.(interface{ EndOffset() int64 }); ok {
+	// A leader that has died may have acknowledged records which the other replicas have, and don't know to be committed.
+	if replicated, ok := log.(replicatedLog); ok {
 		ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
 		defer cancel()
-		end, pause := local.EndOffset(), retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
-		for log.HighWatermark() < min(end, local.EndOffset()) && pause.Sleep(ctx) == nil {
+		end, pause := replicated.AckedBelow(), retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+		for log.HighWatermark() < min(end, replicated.AckedBelow()) && pause.Sleep(ctx) == nil {
 		}
 	}
 	return log.HighWatermark()

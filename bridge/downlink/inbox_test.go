@@ -11,6 +11,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
+	"cistern/segstore/replica/sitelog"
 )
 
 // A site waits for a better time only once, so that the commands behind the first one aren't held up again.
@@ -28,13 +29,16 @@ func TestWaitForTheTimeEnds(t *testing.T) {
 	}
 }
 
+var _ replicatedLog = (*sitelog.Log)(nil)
+
 // laggingLog is a replica with a record that is known to be committed only from some time on.
 type laggingLog struct {
 	fanout.Log
+	replicatedLog
 	committedAt time.Time
 }
 
-func (laggingLog) EndOffset() int64 { return 8 }
+func (laggingLog) AckedBelow() int64 { return 8 }
 
 func (l laggingLog) HighWatermark() int64 {
 	if time.Now().Before(l.committedAt) {

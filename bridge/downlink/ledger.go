@@ -585,9 +585,7 @@ func (l *ledger) checkBounds(ctx context.Context) {
 // be lower than that, and the commands in between must keep their states.
 func (l *ledger) survivingEnd(ctx context.Context) int64 {
 	known := min(l.log.HighWatermark(), l.Next)
-	replicated, ok := l.log.(interface {
-		EndsBefore(context.Context, int64) bool
-	})
+	replicated, ok := l.log.(replicatedLog)
 	if !ok || known == l.Next {
 		return known
 	}

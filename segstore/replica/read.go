@@ -45,7 +45,7 @@ type ReadResult struct {
 	Records       []byte // whole batches; the first contains the requested offset
 	Resume        int64  // set with ErrCorrupt
 
-	End metadata.LogEnd // only set for a RecallRequest: see RecallAnswer
+	End metadata.LogEnd // see RecallAnswer; a reader that knows no high watermark gets its Offset too
 }
 
 // Read answers from the replicas here, as soon as one of the partitions has changed.
@@ -79,6 +79,9 @@ func (m *Manager) readFrom(f *ReadFrom, left int) (x ReadResult, changed bool) {
 		return x, true
 	}
 	x.LogStart, x.HighWatermark = l.log.StartOffset(), l.log.HighWatermark()
+	if f.HighWatermark < 0 {
+		x.End.Offset = l.log.EndOffset()
+	}
 	if x.HighWatermark <= f.HighWatermark {
 		return x, false
 	}

@@ -38,6 +38,7 @@ type Log struct {
 
 	isRefreshing bool          // runRefreshes runs
 	nextRefresh  chan struct{} // for the callers of Refresh whose request was not sent yet; nil if there are none
+	remoteEnd    int64         // the end of the replica that has answered the last Refresh
 	verifiedAt   time.Time     // when the last finished requests of Verify were sent
 	verifying    chan struct{} // closed when the open ones have finished; nil if none are open
 }

@@ -36,6 +36,18 @@ func (l *Log) Refresh() <-chan struct{} {
 	return l.nextRefresh
 }
 
+// AckedBelow returns an offset behind all records that were acknowledged before the last Refresh. It is above the high watermark
+// while a new leader doesn't know yet which records are committed, and some of those may still be truncated.
+func (l *Log) AckedBelow() int64 {
+	end := l.EndOffset()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.inSync {
+		return end
+	}
+	return max(end, l.remoteEnd)
+}
+
 // isCurrent reports whether no record can be acknowledged beyond the high watermark: an in-sync replica has all of them.
 func (l *Log) isCurrent() bool {
 	hw := l.HighWatermark()
@@ -107,6 +119,7 @@ func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	l.HighWatermark() // takes that of the replica here, which may have moved meanwhile
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.remoteEnd = a.Partitions[0].End.Offset
 	if hw := a.Partitions[0].HighWatermark; hw > l.hw {
 		l.hw, l.isHere = hw, false // until the replica here catches up, Read fetches the difference
 		l.notify()

@@ -64,8 +64,7 @@ func TestRefreshWithoutLeader(t *testing.T) {
 func TestRefreshFromFollowers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 4, 1, 3)
-		n := site.nodes()[slices.IndexFunc(site.nodes(), func(n metadata.NodeID) bool { return !site.state(p).IsReplica(n) })]
-		log := site.open(n, p)
+		log := site.open(site.withoutReplica(p), p)
 		site.hanging.Store(int64(site.state(p).Leader))
 		site.produce(p, 1)
 		refresh(log)
@@ -98,4 +97,22 @@ func TestVerify(t *testing.T) {
 			t.Errorf("waited %s for a gateway that doesn't answer, want %s and no further wait", waited, verifyTimeout)
 		}
 	})
+}
+
+// The leader is gone right after an acknowledgment, so the follower that answers doesn't know of it.
+func TestAckedBelowWithoutReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 4, 1, 3)
+		log := site.open(site.withoutReplica(p), p)
+		site.setSilent(true, site.state(p).Leader)
+		site.produce(p, 1)
+		refresh(log)
+		if hw, got := log.HighWatermark(), log.AckedBelow(); hw == site.next || got != site.next {
+			t.Errorf("high watermark %d, acknowledged below %d; want less than %d, and %[3]d", hw, got, site.next)
+		}
+	})
+}
+
+func (site *testSite) withoutReplica(p metadata.PartitionID) metadata.NodeID {
+	return site.nodes()[slices.IndexFunc(site.nodes(), func(n metadata.NodeID) bool { return !site.state(p).IsReplica(n) })]
 }
