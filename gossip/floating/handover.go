@@ -45,6 +45,7 @@ type handover struct {
 type offerSeries struct {
 	fitness     Fitness
 	first, last time.Time
+	isTentative bool // the last offer was
 }
 
 // offerIfFitter answers a renewal with an offer if this gateway would serve devices better than the holder, and could take the address now.
@@ -52,15 +53,14 @@ func (l *lease) offerIfFitter(renewal message, now time.Time) {
 	if renewal.Fitness == Fit {
 		return
 	}
-	if renewal.Fitness == Isolated && renewal.From == l.site.RaftLeader() {
-		return // this gateway has lost the quorum too; since heartbeats are rare, it takes longer than handoverAfter to notice
-	}
 	isResting := now.Before(l.sendAt) // after a failed attempt
 	if isResting || l.checkAble() != nil {
 		return
 	}
 	if own, _ := l.site.Fitness(); own < renewal.Fitness {
-		l.send(renewal.From, message{Kind: offer, From: l.name, Process: renewal.Process, Fitness: own})
+		// Raft's heartbeats are rare, so a leader may notice the loss of its quorum more than handoverAfter before its followers.
+		isTentative := renewal.Fitness == Isolated && renewal.From == l.site.RaftLeader()
+		l.send(renewal.From, message{Kind: offer, From: l.name, Process: renewal.Process, Fitness: own, IsTentative: isTentative})
 	}
 }
 
@@ -69,7 +69,7 @@ func (h *handover) noteOffer(m message, now time.Time) {
 	if now.Sub(series.last) > offerLifetime {
 		series.first = now
 	}
-	series.fitness, series.last = m.Fitness, now
+	series.fitness, series.isTentative, series.last = m.Fitness, m.IsTentative, now
 	if h.offers == nil {
 		h.offers = map[string]offerSeries{}
 	}
@@ -85,7 +85,7 @@ func (h *handover) successor(now time.Time) (name string) {
 	for from, series := range h.offers {
 		isSteady := now.Sub(series.last) <= offerLifetime && series.last.Sub(series.first) >= handoverAfter
 		isBetter := series.fitness < best || series.fitness == best && from < name
-		if isSteady && isBetter {
+		if isSteady && isBetter && !series.isTentative {
 			name, best = from, series.fitness
 		}
 	}

@@ -48,12 +48,13 @@ type message struct {
 	Voters  uint64 `msgpack:"v,omitempty"` // see hashOf
 	Address string `msgpack:"a,omitempty"` // the sender holds this address; "": it holds none
 
-	Fitness   Fitness  `msgpack:"h,omitempty"` // in a renewal and an offer: of the sender
-	Successor string   `msgpack:"s,omitempty"` // in a release: the gateway that gets a head start
-	Conflict  string   `msgpack:"c,omitempty"` // in a renewal: see Status.Conflict
-	Answers   []string `msgpack:"m,omitempty"` // in a sighting: hardware addresses
-	Version   uint64   `msgpack:"n,omitempty"` // in a renewal and a release: of the holder's clientTable; in a fetch: of the sender's copy
-	Page      *page    `msgpack:"g,omitempty"` // in clients
+	Fitness     Fitness  `msgpack:"h,omitempty"` // in a renewal and an offer: of the sender
+	IsTentative bool     `msgpack:"t,omitempty"` // in an offer: the sender's fitness rests on the holder as the raft leader
+	Successor   string   `msgpack:"s,omitempty"` // in a release: the gateway that gets a head start
+	Conflict    string   `msgpack:"c,omitempty"` // in a renewal: see Status.Conflict
+	Answers     []string `msgpack:"m,omitempty"` // in a sighting: hardware addresses
+	Version     uint64   `msgpack:"n,omitempty"` // in a renewal and a release: of the holder's clientTable; in a fetch: of the sender's copy
+	Page        *page    `msgpack:"g,omitempty"` // in clients
 }
 
 // network is the interface of this machine that may have the address.
