@@ -52,7 +52,11 @@ func Write(ctx context.Context, out io.Writer, folder string, parts []Part) ([]R
 	var contents strings.Builder
 	for _, p := range parts {
 		text, partErr := p.get(ctx)
-		text = Redact(text)
+		if path.Ext(p.Name) == ".json" {
+			text = redactJSON(text)
+		} else {
+			text = Redact(text)
+		}
 		r := Result{p.Name, fmt.Sprintf("%s (%s)", p.Content, human.Bytes(int64(len(text))))}
 		switch {
 		case partErr != nil && len(text) == 0:

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -102,4 +103,30 @@ func TestLogKeepsLatestLines(t *testing.T) {
 	if len(got) > logBytesMax || len(got) < logBytesMax-100 || !strings.HasPrefix(got, "line ") || !strings.HasSuffix(got, last) {
 		t.Errorf("got %d bytes, from %.20q; want almost %d, in whole lines, with the last one", len(got), got, logBytesMax)
 	}
+}
+
+// Redaction keeps JSON valid, whatever its strings contain, and still removes secrets.
+func FuzzRedactJSON(f *testing.F) {
+	for _, text := range []string{
+		"diffuser:7", `user "x`, `token: \`, "mqtt://a:b@c", `password = "a\"b"`, "-----BEGIN PRIVATE KEY-----", `": "`, "$7$1$a$b", "user=",
+	} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		whole, _ := json.MarshalIndent(map[string]any{
+			"a": text, "list": []string{text, text}, "map": map[string]int{text: 1}, "max_user": 7, "token": nil,
+			"user": "hunter2", "error": "dial mqtt://anna:hunter2@host", "z": "last",
+		}, "", "  ")
+		redacted := redactJSON(whole)
+		var got map[string]any
+		if err := json.Unmarshal(redacted, &got); err != nil {
+			t.Fatalf("%v in:\n%s", err, redacted)
+		}
+		if got["z"] != "last" || got["max_user"] != 7.0 {
+			t.Errorf("other members have changed:\n%s", redacted)
+		}
+		if got["user"] != "…" || got["error"] != "dial mqtt://…@host" {
+			t.Errorf("a secret is left:\n%s", redacted)
+		}
+	})
 }

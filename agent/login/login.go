@@ -11,13 +11,13 @@ import (
 	"errors"
 	"net"
 	"net/http"
-	"net/netip"
 	"time"
 
 	"cistern/agent/users"
 	"cistern/bridge/admission"
 	"cistern/bridge/certs"
 	"cistern/bridge/mqtt"
+	"cistern/gossip/retry"
 )
 
 // Limits of a server.
@@ -74,23 +74,27 @@ func (g *Guard) Protect(s *http.Server, l net.Listener) net.Listener {
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		return context.WithValue(ctx, connKey{}, c.(*tls.Conn).NetConn())
 	}
-	return tls.NewListener(&listener{l, g}, g.certs.Config())
+	return tls.NewListener(&admission.Listener{Listener: l, Table: g.table, Failures: g.failures}, g.certs.Config())
 }
 
-// connKey is the key of a request's conn in its context.
+// connKey is the key of a request's *admission.NetConn in its context.
 type connKey struct{}
 
 func (g *Guard) requireUser(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := r.Context().Value(connKey{}).(*conn)
+		c := r.Context().Value(connKey{}).(*admission.NetConn)
+		user, _, _ := r.BasicAuth()
+		account := g.users.Account(user) // before the check of the password, which may take long
 		err := g.checkUser(r, c)
 		if err == nil {
-			h.ServeHTTP(w, r)
+			ctx, cancel := g.whileValid(r.Context(), user, account)
+			defer cancel()
+			h.ServeHTTP(w, r.WithContext(ctx))
 			return
 		}
 		status := http.StatusUnauthorized
 		if errors.Is(err, mqtt.ErrBadCredentials) {
-			g.failures.Add(c.address, time.Now())
+			g.failures.Add(c.From, time.Now())
 		} else if !errors.Is(err, errNoLogin) {
 			status = http.StatusServiceUnavailable // the password could not be checked
 		}
@@ -101,55 +105,30 @@ func (g *Guard) requireUser(h http.Handler) http.Handler {
 
 var errNoLogin = errors.New("log in with a user name and a password")
 
-func (g *Guard) checkUser(r *http.Request, c *conn) error {
+func (g *Guard) checkUser(r *http.Request, c *admission.NetConn) error {
 	user, password, ok := r.BasicAuth()
 	if !ok {
 		return errNoLogin
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), passwordTime)
 	defer cancel()
-	if err := g.users.Authenticate(ctx, c.address, user, []byte(password)); err != nil {
+	if err := g.users.Authenticate(ctx, c.From, user, []byte(password)); err != nil {
 		return err
 	}
-	if !c.slot.LogIn(user, false) {
+	if !c.Slot.LogIn(user, false) {
 		c.Close()
 	}
 	return nil
 }
 
-// listener counts connections, and refuses those of addresses that have sent too many wrong passwords.
-type listener struct {
-	net.Listener
-	guard *Guard
-}
-
-// Accept implements net.Listener.
-func (l *listener) Accept() (net.Conn, error) {
-	for {
-		raw, err := l.Listener.Accept()
-		if err != nil {
-			return nil, err
+// whileValid returns a context that ends when the password of a user is no longer the given one. Responses such as /tail last
+// for hours, and must not outlive their login.
+func (g *Guard) whileValid(ctx context.Context, user string, account mqtt.Account) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		for retry.Sleep(ctx, mqtt.LoginInterval) == nil && g.users.Account(user) == account {
 		}
-		from, _ := netip.ParseAddrPort(raw.RemoteAddr().String())
-		if !l.guard.failures.Allows(from.Addr(), time.Now()) {
-			raw.Close()
-			continue
-		}
-		c := &conn{Conn: raw, address: from.Addr()}
-		c.slot = l.guard.table.Add(c.address, func() { raw.Close() })
-		return c, nil
-	}
-}
-
-// conn is a connection in the table.
-type conn struct {
-	net.Conn
-	address netip.Addr
-	slot    *admission.Conn
-}
-
-// Close implements net.Conn.
-func (c *conn) Close() error {
-	c.slot.Remove()
-	return c.Conn.Close()
+	}()
+	return ctx, cancel
 }

@@ -18,6 +18,7 @@ import (
 
 	"cistern/agent/login"
 	"cistern/agent/operator"
+	"cistern/bridge/admission"
 )
 
 // Limits of the server, so that it takes little memory and time from the journal.
@@ -144,9 +145,12 @@ func (s *Server) add(l net.Listener, clients audience, connections int) {
 		ConnContext:       withTLSState,
 		ErrorLog:          slog.NewLogLogger(s.logger().Handler(), slog.LevelDebug),
 	}
-	if clients == loggedIn {
+	switch clients {
+	case loggedIn:
 		l = s.Login.Protect(srv, l)
-	} else {
+	case anyNetwork, sameMachine:
+		l = &admission.Listener{Listener: l, Table: admission.NewTable(connections, 0, "", "", nil)}
+	default: // its clients are authenticated, so further ones can wait
 		l = netutil.LimitListener(l, connections)
 	}
 	s.listeners, s.servers = append(s.listeners, l), append(s.servers, srv)

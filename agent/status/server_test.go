@@ -358,3 +358,29 @@ func expectMetrics(t *testing.T, metrics string, lines ...string) {
 		}
 	}
 }
+
+// One address can't keep others out of the TCP address, whether its connections are silent, idle or slow. It can't even keep
+// out another program on its own machine.
+func TestManyConnectionsFromOneAddress(t *testing.T) {
+	for name, sent := range map[string]string{
+		"silent": "", "slow": "GET /metr", "idle": "GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n",
+		"body": "POST /drain/pause HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n{",
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, _ := start(t, example())
+			for range 3 * connectionsMax {
+				c, err := net.Dial("tcp", s.Addr().String())
+				await.NoError(t, err)
+				defer c.Close()
+				_, _ = io.WriteString(c, sent) // the server may have closed it already
+			}
+			client := http.Client{Timeout: await.Limit / 2} // the server's own timeouts are longer
+			response, err := client.Get("http://" + s.Addr().String() + "/metrics")
+			await.NoError(t, err)
+			response.Body.Close()
+			if response.StatusCode != http.StatusOK {
+				t.Errorf("got status %d, want 200", response.StatusCode)
+			}
+		})
+	}
+}
