@@ -35,7 +35,7 @@ func TestAccessOnSite(t *testing.T) {
 	await.True(t, func() bool { return a.mqtt.Load() != nil && b.mqtt.Load() != nil }, "the MQTT servers")
 	hash, _ := users.Hash("secret", true)
 	ctx := await.Context(t)
-	if err := errors.Join(a.site.Users.PutUser(ctx, "adam", hash), a.site.Users.PutUser(ctx, "eve", hash)); err != nil {
+	if err := a.userStore.Put(ctx, users.Change{Name: "adam", Value: hash}, users.Change{Name: "eve", Value: hash}); err != nil {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { return b.users.Has("eve") }, "the users at the other gateway")
@@ -78,7 +78,7 @@ func TestAccessOnSite(t *testing.T) {
 	}
 
 	device = connect(0, "eve")
-	if err := b.site.Users.PutUser(ctx, "eve", ""); err != nil {
+	if err := b.userStore.Put(ctx, users.Change{Name: "eve", Value: users.Removed}); err != nil {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "its user was removed")

@@ -69,10 +69,11 @@ type Agent struct {
 	refused     *refusedLog
 	tables      tables
 	retained    *retained.Index
-	caughtUp    chan struct{}           // see runRetained
-	settings    *trial.Settings         // nil without settingsFolder
-	updates     *trial.Updates          // nil if the gateway does not run from the Debian package
-	users       *users.Verifier         // of MQTT and Kafka clients; nil without a password file and a site
+	caughtUp    chan struct{}   // see runRetained
+	settings    *trial.Settings // nil without settingsFolder
+	updates     *trial.Updates  // nil if the gateway does not run from the Debian package
+	userStore   *users.Store
+	users       *users.Verifier         // of MQTT and Kafka clients
 	acls        map[string]*access.File // by path, see config.MQTT.ACLFiles
 	kafka       kafkaServer
 	outbox      *centre.Outbox

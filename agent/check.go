@@ -36,7 +36,7 @@ import (
 func Check(c config.Config) (warnings []string, err error) {
 	a := New(c, "", slog.New(slog.DiscardHandler))
 	if c.MQTT.PasswordFile != "" {
-		v, err := users.NewVerifier(c.MQTT.PasswordFile)
+		v, err := users.Watch(c.MQTT.PasswordFile)
 		if err != nil {
 			return nil, err
 		}

@@ -24,11 +24,8 @@ func (a *Agent) openKafka() error {
 		return nil
 	}
 	offsets := a.openTable(table.Config{Name: broker.OffsetsTable})
-	groups := group.Config{Table: offsets, Report: a.mqtt.Report, Logger: a.log}
+	groups := group.Config{Table: offsets, Users: a.users, Report: a.mqtt.Report, Logger: a.log}
 	groups.MayReadMore = func(user, other string) bool { return a.kafka.Server.MayReadMore(user, other) }
-	if a.users != nil {
-		groups.Users = a.users
-	}
 	a.kafka.groups = group.New(groups)
 	c := broker.Config{
 		Listener: a.config.Kafka, Site: a.config.Gateway.Site, Floating: a.config.Site.Floating().Addr(),
@@ -48,9 +45,7 @@ func (a *Agent) openKafka() error {
 	if a.config.KafkaHasUsers() {
 		c.Auth = a.users
 	}
-	if a.users != nil {
-		c.Accounts = a.users.Account
-	}
+	c.Accounts = a.users.Account
 	if path := a.config.MQTT.ACLFile; path != "" {
 		c.Access = a.acls[path]
 	}

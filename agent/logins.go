@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"path/filepath"
+	"context"
 
 	"cistern/agent/config"
 	"cistern/agent/settings"
@@ -18,17 +18,26 @@ func (a *Agent) openUsers() (err error) {
 	if a.acls, err = openACLs(m); err != nil {
 		return err
 	}
-	if m.PasswordFile == "" && !a.hasPeers() {
-		return nil
-	}
-	if a.users, err = users.NewVerifier(m.PasswordFile); err != nil {
+	a.userStore, err = users.OpenStore(users.Config{
+		Data: a.config.Gateway.Data, PasswordFile: m.PasswordFile, Site: a.config.Gateway.Site, Operators: a.config.Site.OperatorKeys(),
+		SiteID: a.site.ID, CheckMajority: a.site.CheckMajority, OnImport: func(set, removed []string) {}, Logger: a.log,
+	}, a.openTable)
+	if err != nil {
 		return err
 	}
-	if a.hasPeers() {
-		a.users.Site, a.users.SaltKey = a.site.Users, a.site.SaltKey
-	}
-	a.users.Remember(filepath.Join(a.config.Gateway.Data, "passwords"))
+	a.users = users.NewVerifier(a.userStore)
+	a.users.SaltKey = a.site.SaltKey
 	return nil
+}
+
+// handleUsers lets a server carry out the admin requests for users.
+func (a *Agent) handleUsers(s *status.Server) {
+	status.PutUsers.Handle(s, func(ctx context.Context, changes status.UserChanges) error { return a.userStore.Put(ctx, changes...) })
+	status.GetUsers.Handle(s, func(context.Context) (*users.List, error) { return a.userStore.List(false), nil })
+	status.ExportUsers.Handle(s, func(context.Context, struct{}) (*users.List, error) { return a.userStore.List(true), nil })
+	status.GetLogins.Handle(s, func(_ context.Context, q status.UserQuery) (*status.Logins, error) {
+		return a.describeLogins(q.User), nil
+	})
 }
 
 // openACLs reads the ACL files, and returns them by their paths. A gateway does not start with an invalid one: it has no
@@ -46,12 +55,7 @@ func openACLs(m *config.MQTT) (map[string]*access.File, error) {
 
 // accessRevision implements mqtt.Config.Revision.
 func (a *Agent) accessRevision() (sum uint64) {
-	if a.users != nil {
-		sum += a.users.Revision()
-	}
-	if a.hasPeers() {
-		sum += a.site.Users.Revision()
-	}
+	sum = a.userStore.Revision()
 	for _, acl := range a.acls {
 		sum += acl.Revision()
 	}
@@ -63,21 +67,16 @@ func isOpen(anonymous, loopback bool, s *certs.Server) bool {
 	return anonymous && !loopback && (s.CAFile == "" || s.ClientCertificate == certs.Optional)
 }
 
-// ReadLogins reads the password file and the access rules of a configuration. The result has the rules for user.
-func ReadLogins(c *config.Config, user string) *status.Logins {
+// describeLogins carries out status.GetLogins.
+func (a *Agent) describeLogins(user string) *status.Logins {
+	c := &a.config
 	m := &c.MQTT
-	l := &status.Logins{IsSite: c.IsSite(), PasswordFile: loginFile(c, m.PasswordFile), ACLFile: loginFile(c, m.ACLFile)}
-	if m.PasswordFile != "" {
-		f, err := users.Open(m.PasswordFile)
-		if err == nil {
-			l.FileUsers, err = f.Names(), f.Problem()
+	l := &status.Logins{ACLFile: m.ACLFile, IsSiteACL: settings.HasFile(c.Gateway.Data, m.ACLFile)}
+	if acl := a.acls[m.ACLFile]; acl != nil {
+		if err := acl.Problem(); err != nil {
+			l.ACLProblem = err.Error()
 		}
-		l.PasswordFile.SetProblem(err)
-	}
-	if m.ACLFile != "" {
-		f := access.Open(m.ACLFile)
-		l.Rules, l.HasOwnRules = f.RulesOf(user)
-		l.ACLFile.SetProblem(f.Problem())
+		l.Rules, l.HasOwnRules = acl.RulesOf(user)
 	}
 	add := func(address string, anonymous bool, s *certs.Server) {
 		if s.CAFile != "" {
@@ -87,7 +86,7 @@ func ReadLogins(c *config.Config, user string) *status.Logins {
 			l.Anonymous = append(l.Anonymous, address)
 		}
 	}
-	hasUsers := m.PasswordFile != "" || c.NeedsSiteUsers()
+	hasUsers := c.MQTTHasUsers()
 	for _, x := range m.Listeners {
 		isLocalWithoutUsers := x.Loopback() && !hasUsers && x.Passwords != mqtt.RejectPasswords
 		add(x.Address, x.Anonymous || isLocalWithoutUsers, &x.Server)
@@ -100,8 +99,4 @@ func ReadLogins(c *config.Config, user string) *status.Logins {
 		l.OnNetwork = l.OnNetwork || !k.Loopback() && !k.NeedsCertificate()
 	}
 	return l
-}
-
-func loginFile(c *config.Config, path string) status.LoginFile {
-	return status.LoginFile{Path: path, InSettings: settings.HasFile(c.Gateway.Data, path)}
 }

@@ -42,12 +42,13 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 			a.site.Floating.Track(floating.Connection{Client: client, Port: port}, isOpen)
 		}
 	}
-	if m.PasswordFile != "" || a.config.NeedsSiteUsers() {
+	if a.config.MQTTHasUsers() {
 		c.Auth = a.users
+		if a.userStore.IsEmpty() {
+			a.log.Info("mqtt: devices need a user, and there is none yet: `cistern user add NAME` adds one")
+		}
 	}
-	if a.users != nil {
-		c.Accounts = a.users.Account
-	}
+	c.Accounts = a.users.Account
 	if m.ACLFile != "" {
 		c.Access = a.acls[m.ACLFile]
 	}

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"context"
 	"errors"
 	"fmt"
 
@@ -17,6 +16,7 @@ import (
 	"cistern/agent/status"
 	"cistern/agent/tail"
 	"cistern/agent/trial"
+	"cistern/agent/users"
 	"cistern/bridge/export"
 	"cistern/firmware/board"
 	"cistern/gossip/metadata"
@@ -49,7 +49,8 @@ func (a *Agent) openStore() error {
 
 // dataFolder returns the data folder for package site. The journal is open.
 func (a *Agent) dataFolder() *site.Folder {
-	return &site.Folder{Config: &a.config, Store: a.store, Logger: a.log, SaveRetained: a.saveRetained,
+	return &site.Folder{Config: &a.config, Store: a.store, Logger: a.log,
+		SaveTables: func() error { return errors.Join(a.saveRetained(), users.Carry(a.store, a.config.Gateway.Data)) },
 		SaveCursors: func(before, image *metadata.Image) error {
 			return centre.SaveCursors(a.store, a.config.Gateway.Name, before, image)
 		}}
@@ -67,8 +68,9 @@ func (a *Agent) openSite() (err error) {
 		Drain: func() site.DrainState {
 			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.reporter.IsDrainStopped(), Quarantined: a.outbox.Quarantined()}
 		},
-		Revision:   func() int64 { return a.settings.Revision() },
-		IsChanging: func() bool { return a.settings.IsChanging() },
+		Revision:      func() int64 { return a.settings.Revision() },
+		UnsignedUsers: func() (old, ignored []string) { return a.userStore.Unsigned() },
+		IsChanging:    func() bool { return a.settings.IsChanging() },
 	})
 	return err
 }
@@ -177,9 +179,7 @@ func (a *Agent) openStatus() error {
 	}{a.outbox, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.hasPeers()}}
 
 	status.ForgetDevice.Handle(s, a.forgetDevice)
-	status.GetLogins.Handle(s, func(_ context.Context, q status.UserQuery) (*status.Logins, error) {
-		return ReadLogins(&a.config, q.User), nil
-	})
+	a.handleUsers(s)
 	status.Dismiss.Handle(s, a.dismiss)
 	status.DismissHere.Handle(s, a.dismissHere)
 	a.outbox.HandleOrders(s)

@@ -170,8 +170,8 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	parts.start("command reader", a.site.WhileMember(a.downlink.Read))
 	parts.start("commands", func(ctx context.Context) error { return a.downlink.Run(ctx, server) })
 	parts.start("sessions", a.sessions.Run)
+	parts.start("users", a.userStore.Run)
 	if a.hasPeers() {
-		parts.start("users", a.site.Users.CountChanges)
 		parts.start("floating address", a.site.Floating.Run) // it stops after the MQTT server, so that devices get the end of their connections
 	}
 	parts.start("mqtt", a.site.WhileMember(server.Run))

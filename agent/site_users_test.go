@@ -7,6 +7,7 @@ import (
 	"cistern/agent/operator"
 	"cistern/agent/users"
 	"cistern/gossip/await"
+	"cistern/segstore/table"
 )
 
 // The thief of a card can write anything to the site's table. Without an operator's key that adds no user, changes no
@@ -20,7 +21,8 @@ func TestUsersNeedSignature(t *testing.T) {
 	g.config.Gateway.Site, g.config.Site.Operators = "plant-7", []string{anna.Public().String()}
 	a, stop := g.start()
 	defer stop()
-	u := a.site.Users
+	u := a.userStore
+	rows := a.tables.all[slices.IndexFunc(a.tables.all, func(t *table.Table) bool { return t.Name() == users.Table })]
 	hash, err := users.Hash("secret", true)
 	if err != nil {
 		t.Fatal(err)
@@ -30,32 +32,33 @@ func TestUsersNeedSignature(t *testing.T) {
 	}
 	first, removed := seal("press-7", 1, hash), seal("press-8", 2, "")
 	for _, order := range [][2]string{{"press-7", first}, {"press-7", seal("press-7", 2, hash)}, {"press-8", seal("press-8", 1, hash)}, {"press-8", removed}} {
-		if err := u.PutUser(await.Context(t), order[0], order[1]); err != nil {
+		if err := u.Put(await.Context(t), users.Change{Name: order[0], Value: order[1]}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, row := range [][2]string{
-		{"thief", hash}, {"press-7", hash}, {"press-7", first}, {"press-8", seal("press-8", 1, hash)}, {"press-9", seal("press-7", 3, hash)},
+		{"thief", hash}, {"imported", "file:" + hash}, {"press-8", "file:" + hash},
+		{"press-7", hash}, {"press-7", first}, {"press-8", seal("press-8", 1, hash)}, {"press-9", seal("press-7", 3, hash)},
 	} {
-		if err := u.PutUser(await.Context(t), row[0], row[1]); err == nil {
-			t.Errorf("PutUser accepted %q for %s", row[1], row[0])
+		if err := u.Put(await.Context(t), users.Change{Name: row[0], Value: row[1]}); err == nil {
+			t.Errorf("Put accepted %q for %s", row[1], row[0])
 		}
-		if err := u.Put(await.Context(t), row[0], []byte(row[1])); err != nil { // as a changed gateway could do
+		if err := rows.Put(await.Context(t), row[0], []byte(row[1])); err != nil { // as a changed gateway could do
 			t.Fatal(err)
 		}
 	}
-	if err := u.Delete(await.Context(t), "press-7"); err != nil {
+	if err := rows.Delete(await.Context(t), "press-7"); err != nil {
 		t.Fatal(err)
 	}
-	for name, want := range map[string]bool{"press-7": true, "press-8": false, "press-9": false, "thief": false} {
+	for name, want := range map[string]bool{"press-7": true, "press-8": false, "press-9": false, "thief": false, "imported": false} {
 		if ok := a.users.Has(name); ok != want {
 			t.Errorf("%s can log in: got %v, want %v", name, ok, want)
 		}
 	}
-	if value, _ := u.Table.Get("press-7"); operator.Revision(value) != 2 {
+	if value, _ := rows.Get("press-7"); operator.Revision(value) != 2 {
 		t.Errorf("press-7 has revision %d, want 2", operator.Revision(value))
 	}
-	if ignored := a.Status().Site.UsersIgnored; !slices.Equal(ignored, []string{"press-9", "thief"}) {
-		t.Errorf("the warning names %q, want press-9 and thief", ignored)
+	if ignored := a.Status().Site.UsersIgnored; !slices.Equal(ignored, []string{"imported", "press-9", "thief"}) {
+		t.Errorf("the warning names %q, want imported, press-9 and thief", ignored)
 	}
 }

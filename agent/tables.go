@@ -23,15 +23,12 @@ type tables struct {
 	all            []*table.Table // also those of other parts; they run as one part
 }
 
-// openTables opens the tables of the MQTT server, and the site's users.
-func (a *Agent) openTables() (err error) {
+// openTables opens the tables of the MQTT server.
+func (a *Agent) openTables() error {
 	a.tables.sessions = a.openTable(table.Config{Name: "sessions", BytesMax: session.TableBytes, Choose: session.Choose})
 	a.tables.idOwners = a.openTable(table.Config{Name: "publishers", BytesMax: session.IDOwnersBytes})
 	if a.hasPeers() {
 		a.tables.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", BytesMax: session.TableBytes})
-		if err := a.site.OpenUsers(a.openTable); err != nil {
-			return err
-		}
 	}
 	a.openRetained()
 	a.tables.shares = shares{a.openTable(table.Config{Name: "shares", BytesMax: fanout.SiteBytesMax}), a.config.Gateway.Name, a.site}

@@ -42,10 +42,10 @@ func TestUsersStayInSite(t *testing.T) {
 		}
 		a, stop := w.start()
 		if a.hasPeers() {
-			if _, hasUser := a.site.Users.Get("press-7"); hasUser != run.hasUser {
+			if hasUser := a.users.Has("press-7"); hasUser != run.hasUser {
 				t.Errorf("run %d, %s: the site has the user: %v, want %v", i, run.change, hasUser, run.hasUser)
 			}
-			if err := a.site.Users.PutUser(await.Context(t), "press-7", hash); err != nil {
+			if err := a.userStore.Put(await.Context(t), users.Change{Name: "press-7", Value: hash}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -8,13 +8,12 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/status"
-	"cistern/gossip/sys"
+	"cistern/agent/users"
 )
 
 const userAddHelp = `Add creates a user, or changes the password of an existing one. It asks for the
@@ -26,12 +25,12 @@ prints the topics that the user may use under the gateway's access rules.
 log in faster with it: it can't be guessed, so its hash need not be slow.
 
     $ cistern user add press-7
-    $ cistern user add press-7 --file users --generate
-    $ cistern user add press-7 --file users < secret
+    $ cistern user add press-7 --generate
+    $ cistern user add press-7 < secret
 `
 
 func newUserAdd() *cobra.Command {
-	var list userStore
+	var flags userFlags
 	var generate bool
 	c := &cobra.Command{
 		Use:   "add NAME",
@@ -39,79 +38,86 @@ func newUserAdd() *cobra.Command {
 		Long:  userAddHelp,
 		Args:  arguments(1, 1, "one NAME"),
 		RunE: func(c *cobra.Command, args []string) error {
-			list.find(c.Context(), args[0])
-			if err := list.check(c.Context(), args[0]); err != nil { // before it asks for a password
-				return err
+			if err := users.ValidateName(args[0]); err != nil {
+				return usageError("", "%w", err)
 			}
-			password, err := newPassword(c, generate)
-			if err != nil {
-				return err
+			if flags.file != "" {
+				return addToFile(c, flags.file, args[0], generate)
 			}
-			notes := c.OutOrStdout()
-			if generate {
-				notes = c.ErrOrStderr()
-			}
-			var override strings.Builder
-			err = list.put(c.Context(), &override, args[0], password, generate)
-			if generate && (err == nil || errors.Is(err, errOverridden)) { // the site has the password
-				if err := printf(c, "%s\n", password); err != nil {
-					return err
-				}
-			}
-			if err != nil {
-				fmt.Fprint(notes, override.String())
-				return err
-			}
-			if list.logins == nil && list.file != "" {
-				list.find(c.Context(), args[0]) // the configuration had an error while the file was missing
-			}
-			list.showAdded(notes, args[0])
-			_, err = io.WriteString(notes, override.String())
-			return err
+			return addToStore(c, &flags, args[0], generate)
 		},
 	}
-	list.addFlags(c)
+	flags.add(c)
 	c.Flags().BoolVar(&generate, "generate", false, "make a random password and print it")
 	return c
 }
 
-// showAdded prints the rights of a new user: its login, and its topics.
-func (u *userStore) showAdded(w io.Writer, name string) {
-	in := u.logins
-	switch {
-	case u.file != "" && u.local != nil && sys.SameFile(u.file, u.local.Status.PasswordFile) && !sys.SameFile(u.file, in.PasswordFile.Path):
-		writeLine(w, "%s can log in at the status address with this password", name)
-		return
-	case u.file != "" && u.local != nil && in.PasswordFile.Path == "":
-		file, _ := filepath.Abs(u.file) // relative paths in a configuration start in its folder
-		writeLine(w, "%s is in %s, but the gateway has no password file yet. Add this to %s, and restart the gateway:", name, u.file, u.site.config)
-		fmt.Fprintf(w, "  [mqtt]\n  password_file = %q\n", file)
-	case u.file != "" && in != nil && (u.local == nil || !sys.SameFile(u.file, in.PasswordFile.Path)):
-		writeLine(w, "%s is in %s, and can connect when password_file in [mqtt] names this file.", name, u.file)
-	default:
-		writeLine(w, "%s can connect with this password", name)
+func addToFile(c *cobra.Command, file, name string, generate bool) error {
+	if err := checkPasswordFile(file); err != nil {
+		return err
 	}
-	if in == nil {
-		writeLine(w, "Its topics depend on acl_file in [mqtt] of the gateway.")
-		return
+	notes, err := setPassword(c, generate, func(hash string) error {
+		return users.Edit(file, func(f *users.File) error { return f.SetHash(name, hash) })
+	})
+	if err != nil {
+		return err
 	}
-	showRules(w, name, in)
-	if !in.OnNetwork {
-		writeLine(w, "No listener takes passwords from the network yet. Add one to the configuration, and restart the gateway:")
-		fmt.Fprint(w, "  [[mqtt.listener]]\n  address = \":1883\"\n")
+	return writeLine(notes, "%s is in %s, and can log in where password_file names this file.", name, file)
+}
+
+func addToStore(c *cobra.Command, flags *userFlags, name string, generate bool) error {
+	store, err := flags.open(c.Context(), false)
+	if err != nil {
+		return err
 	}
+	k, err := store.signingKey()
+	if err != nil {
+		return err
+	}
+	notes, err := setPassword(c, generate, func(hash string) error { return store.put(c.Context(), map[string]string{name: hash}, k) })
+	if err != nil {
+		return err
+	}
+	writeLine(notes, "%s can connect with this password", name)
+	store.noteFile(notes, name)
+	logins, err := status.GetLogins.Send(c.Context(), store.client, status.UserQuery{User: name})
+	if err != nil || logins == nil {
+		return writeLine(notes, "Its topics depend on acl_file in [mqtt] of the gateway.")
+	}
+	showRules(notes, name, logins)
+	if !logins.OnNetwork {
+		writeLine(notes, "No listener takes passwords from the network yet. Add one with `cistern config edit`:")
+		fmt.Fprint(notes, "  [[mqtt.listener]]\n  address = \":1883\"\n")
+	}
+	return nil
+}
+
+// setPassword calls store with the hash of a new password. It prints a generated password alone on stdout, and returns the writer
+// for all further output.
+func setPassword(c *cobra.Command, generate bool, store func(hash string) error) (notes io.Writer, err error) {
+	password, err := newPassword(c, generate)
+	if err != nil {
+		return nil, err
+	}
+	hash, err := users.Hash(password, generate)
+	if err != nil {
+		return nil, err
+	}
+	if err := store(hash); err != nil || !generate {
+		return c.OutOrStdout(), err
+	}
+	return c.ErrOrStderr(), printf(c, "%s\n", password)
 }
 
 // showRules prints the access rules of a user, and how to add one if it has none of its own.
 func showRules(w io.Writer, name string, in *status.Logins) {
-	acl := in.ACLFile
-	if acl.Path == "" {
+	if in.ACLFile == "" {
 		writeLine(w, "It may use all topics: the gateway has no acl_file.")
 		return
 	}
-	rules, edit := acl.Path, acl.Path
-	if acl.InSettings {
-		rules, edit = "the site's settings", "your copy of the rules, and send it with `cistern config set mqtt.acl_file=FILE`"
+	rules, edit := in.ACLFile, in.ACLFile
+	if in.IsSiteACL {
+		rules, edit = "the site config", "your copy of the rules, and send it with `cistern config set mqtt.acl_file=FILE`"
 	}
 	if len(in.Rules) > 0 {
 		writeLine(w, "It may use these topics, by the rules in %s:", rules)
@@ -125,8 +131,8 @@ func showRules(w io.Writer, name string, in *status.Logins) {
 		writeLine(w, "%s %s. For example:", problem, edit)
 		fmt.Fprintf(w, "  user %s\n  topic readwrite plant/#\n", name)
 	}
-	if acl.Problem != "" {
-		writeLine(w, "Warning: %s", acl.Problem)
+	if in.ACLProblem != "" {
+		writeLine(w, "Warning: %s", in.ACLProblem)
 	}
 }
 

@@ -19,16 +19,19 @@ import (
 
 // falseGateway returns invented users and settings, and keeps the users that an operator signs.
 type falseGateway struct {
-	users []status.SiteUser
+	users []users.Entry
 	got   map[string]string
 }
 
-func (g *falseGateway) Users(context.Context) (*status.SiteUsers, error) {
-	return &status.SiteUsers{Site: "plant-7", Signed: true, Users: g.users}, nil
+func (g *falseGateway) Users(context.Context) (*users.List, error) {
+	sorted := slices.SortedFunc(slices.Values(g.users), func(a, b users.Entry) int { return strings.Compare(a.Name, b.Name) })
+	return &users.List{Site: "plant-7", NeedsSignature: true, Users: sorted}, nil
 }
 
-func (g *falseGateway) PutUser(_ context.Context, o status.UserOrder) error {
-	g.got[o.Name] = o.Hash
+func (g *falseGateway) PutUsers(_ context.Context, changes status.UserChanges) error {
+	for _, c := range changes {
+		g.got[c.Name] = c.Value
+	}
 	return nil
 }
 
@@ -46,35 +49,37 @@ func TestSignForFalseGateway(t *testing.T) {
 	await.NoError(t, err)
 	keyFile, socket := filepath.Join(dir, "anna.key"), filepath.Join(dir, "cistern.sock")
 	await.NoError(t, anna.Save(keyFile))
-	user := func(k *operator.Key, name, hash string, revision uint64) status.SiteUser {
+	user := func(k *operator.Key, name, hash string, revision uint64) users.Entry {
 		row := operator.Row{Table: users.Table, Site: "plant-7", Key: name, Value: []byte(hash), Revision: revision}
-		return status.SiteUser{Name: name, Value: string(k.Seal(row)), Counts: true}
+		return users.Entry{Name: name, Hash: hash, Row: string(k.Seal(row)), Revision: revision}
 	}
 	gateway := &falseGateway{}
 	server := &status.Server{Socket: socket, Gatherer: &fakeAgent{doc: &status.Document{}}}
 	status.GetUsers.Handle(server, gateway.Users)
-	status.PutUser.Handle(server, gateway.PutUser)
+	status.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*users.List, error) { return gateway.Users(ctx) })
+	status.PutUsers.Handle(server, gateway.PutUsers)
 	status.GetSettings.Handle(server, gateway.Settings)
 	serve(t, server)
 
 	own, other := user(anna, "press-1", "old", 1), user(ben, "press-2", "x", 7)
-	added := status.SiteUser{Name: "thief\x1b[2K", Value: "hash", Counts: true}
-	ignored := status.SiteUser{Name: "press-9", Value: "hash"}
+	added := users.Entry{Name: "thief\x1b[2K", Hash: "hash"}
+	ignored := users.Entry{Name: "press-9", Hash: "hash", IsIgnored: true}
+	imported := users.Entry{Name: "press-5", Hash: "hash", FollowsFile: true}
 	last := user(ben, "press-3", "x", math.MaxUint64-1)
 	for name, test := range map[string]struct {
 		args, answer string
-		users        []status.SiteUser
+		users        []users.Entry
 		want         []string // names that are signed
 		stderr       string
 	}{
-		"own signature":    {"user sign", "", []status.SiteUser{own}, nil, ""},
-		"not confirmed":    {"user sign", "\n", []status.SiteUser{own, other, added}, nil, "    press-2\n    thief\\x1b[2K, without any signature\n"},
-		"confirmed":        {"user sign", "sign\n", []status.SiteUser{own, other, ignored}, []string{"press-2"}, "    press-2\n"},
-		"for scripts":      {"user sign --yes", "", []status.SiteUser{other}, []string{"press-2"}, "    press-2\n"},
-		"named":            {"user sign press-9", "", []status.SiteUser{own, other, ignored}, []string{"press-9"}, ""},
-		"missing":          {"user sign press-8", "", []status.SiteUser{own, other}, nil, `there is no user "press-8"`},
-		"highest revision": {"user sign --yes", "", []status.SiteUser{last}, nil, "revision 18446744073709551614, which is in the future"},
-		"removal":          {"user remove press-3", "", []status.SiteUser{last}, nil, "in the future"},
+		"own signature":    {"user sign", "", []users.Entry{own}, nil, ""},
+		"not confirmed":    {"user sign", "\n", []users.Entry{own, other, added}, nil, "    press-2\n    thief\\x1b[2K, without any signature\n"},
+		"confirmed":        {"user sign", "sign\n", []users.Entry{own, other, ignored, imported}, []string{"press-2"}, "    press-2\n"},
+		"for scripts":      {"user sign --yes", "", []users.Entry{other}, []string{"press-2"}, "    press-2\n"},
+		"named":            {"user sign press-9", "", []users.Entry{own, other, ignored}, []string{"press-9"}, ""},
+		"missing":          {"user sign press-8", "", []users.Entry{own, other}, nil, `there is no user "press-8"`},
+		"highest revision": {"user sign --yes", "", []users.Entry{last}, nil, "revision 18446744073709551614, which is in the future"},
+		"removal":          {"user remove press-3", "", []users.Entry{last}, nil, "in the future"},
 		"settings":         {"config set log.level=warn", "", nil, nil, "revision 9223372036854775807, which is in the future"},
 	} {
 		gateway.users, gateway.got = test.users, map[string]string{}

@@ -112,19 +112,18 @@ func (d *document) validateFloating(c *Config) {
 	refuse("kafka.advertise", c.Kafka.Advertise, nameOwn)
 }
 
-// NeedsSiteUsers reports whether devices need a user of the site: a listener requires users, and there
-// is no password file.
-func (c *Config) NeedsSiteUsers() bool {
-	return c.IsSite() && c.MQTT.PasswordFile == "" && slices.ContainsFunc(c.MQTT.Listeners, func(l mqtt.Listener) bool {
+// MQTTHasUsers reports whether MQTT clients log in as a user. They do unless all listeners are on loopback addresses, anonymous or
+// for certificates only, and there is no password file.
+func (c *Config) MQTTHasUsers() bool {
+	return c.MQTT.PasswordFile != "" || slices.ContainsFunc(c.MQTT.Listeners, func(l mqtt.Listener) bool {
 		return l.Passwords != mqtt.RejectPasswords && needsUser(l.Anonymous, l.Loopback(), &l.Server)
 	})
 }
 
-// KafkaHasUsers reports whether Kafka clients log in as a user: of the password file, or of the site. On a
-// loopback address they need none, unless MQTT clients do.
+// KafkaHasUsers reports whether Kafka clients log in as a user. On a loopback address they need none, unless MQTT clients do.
 func (c *Config) KafkaHasUsers() bool {
 	k := &c.Kafka
-	return c.MQTT.PasswordFile != "" || c.NeedsSiteUsers() || c.IsSite() && k.Address != "" && needsUser(k.Anonymous, k.Loopback(), &k.Server)
+	return c.MQTTHasUsers() || k.Address != "" && needsUser(k.Anonymous, k.Loopback(), &k.Server)
 }
 
 // needsUser reports whether clients of a listener need a user with a password.

@@ -133,20 +133,22 @@ func TestSiteDefaults(t *testing.T) {
 	}
 }
 
-func TestNeedsSiteUsers(t *testing.T) {
+func TestMQTTHasUsers(t *testing.T) {
 	const open, kafka = "[[mqtt.listener]]\naddress = ':1883'\n", "[kafka]\nlisten = ':9092'\n"
 	for text, want := range map[string]struct{ mqtt, kafka bool }{
 		withKey + open:                                 {true, true},
 		withKey + open + "anonymous = true":            {false, false},
-		withKey + "[mqtt]\npassword_file='u'\n" + open: {false, true},
-		withKey + kafka:                                {false, true},
-		withKey + kafka + "anonymous = true":           {false, false},
+		withKey + "[mqtt]\npassword_file='u'\n" + open: {true, true},
+		open:                                 {true, true},
+		kafka:                                {false, true},
+		withKey + kafka:                      {false, true},
+		withKey + kafka + "anonymous = true": {false, false},
 		withKey + "[kafka]\nlisten = '127.0.0.1:9092'": {false, false},
 		withKey: {false, false},
 	} {
 		c, err := Parse("f", []byte(text))
-		if err != nil || c.NeedsSiteUsers() != want.mqtt || c.KafkaHasUsers() != want.kafka {
-			t.Errorf("%s\ngot %v for MQTT, %v for Kafka, %v; want %+v", text, c.NeedsSiteUsers(), c.KafkaHasUsers(), err, want)
+		if err != nil || c.MQTTHasUsers() != want.mqtt || c.KafkaHasUsers() != want.kafka {
+			t.Errorf("%s\ngot %v for MQTT, %v for Kafka, %v; want %+v", text, c.MQTTHasUsers(), c.KafkaHasUsers(), err, want)
 		}
 	}
 }

@@ -14,7 +14,6 @@ import (
 
 	"cistern/agent/login"
 	"cistern/agent/operator"
-	"cistern/bridge/admission"
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
@@ -176,7 +175,7 @@ func (d *document) validateStreams(streams []metadata.StreamConfig) {
 func (d *document) validateListeners(c *Config) {
 	for i, l := range c.MQTT.Listeners {
 		path := fmt.Sprintf("mqtt.listener[%d]", i)
-		d.validateListener(c, path, path+".address", l.Address, "0.0.0.0:1883", l.Anonymous || l.Passwords == mqtt.RejectPasswords, &l.Server)
+		d.validateListener(path, path+".address", l.Address, "0.0.0.0:1883", &l.Server)
 		d.require(l.Passwords != mqtt.IgnorePasswords || l.Anonymous, path+".passwords", "add anonymous = true, or remove this line",
 			"is %q, which lets in clients without a valid password", l.Passwords)
 		d.require(l.ACLFile == "" || !l.SkipACL, path+".skip_acl", "remove one of them", "contradicts acl_file of this listener")
@@ -186,7 +185,7 @@ func (d *document) validateListeners(c *Config) {
 	if k.Address == "" {
 		return
 	}
-	d.validateListener(c, "kafka", "kafka.listen", k.Address, "0.0.0.0:9092", k.Anonymous, &k.Server)
+	d.validateListener("kafka", "kafka.listen", k.Address, "0.0.0.0:9092", &k.Server)
 	if strings.Contains(k.Advertise, ":") && net.ParseIP(k.Advertise) == nil {
 		d.validateRemote("kafka.advertise", k.Advertise, "gateway-1.local:9092")
 		return
@@ -195,14 +194,10 @@ func (d *document) validateListeners(c *Config) {
 		"is %q; must be the host that clients connect to, or host:port", k.Advertise)
 }
 
-// validateListener checks the users and the certificates of a listener. path and addressPath are the keys of its table and of
+// validateListener checks the address and the certificates of a listener. path and addressPath are the keys of its table and of
 // its address.
-func (d *document) validateListener(c *Config, path, addressPath, address, example string, needsNoUsers bool, s *certs.Server) {
-	if d.validateAddress(addressPath, address, example) {
-		hasUsers := c.MQTT.PasswordFile != "" || c.IsSite() || s.NeedsCertificate()
-		d.require(needsNoUsers || hasUsers || admission.IsLoopback(address), path, "add a user with `cistern user add NAME --file users`",
-			"%s can be reached by others: it needs users (password_file in [mqtt]), or anonymous = true to let everybody in", address)
-	}
+func (d *document) validateListener(path, addressPath, address, example string, s *certs.Server) {
+	d.validateAddress(addressPath, address, example)
 	d.require((s.CertFile == "") == (s.KeyFile == ""), path, "", "cert_file and key_file go together")
 	hasTLSOptions := s.ChainFile != "" || len(s.Versions) > 0 || len(s.CipherSuites) > 0
 	d.require(!hasTLSOptions || s.CertFile != "", path, "add cert_file and key_file", "chain_file, tls_versions and cipher_suites have no effect without TLS")

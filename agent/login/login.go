@@ -46,7 +46,7 @@ type Guard struct {
 
 // Open reads the files.
 func Open(f Files) (*Guard, error) {
-	v, err := users.NewVerifier(f.PasswordFile)
+	file, err := users.Watch(f.PasswordFile)
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +54,7 @@ func Open(f Files) (*Guard, error) {
 	if _, err := keeper.Certificate(); err != nil {
 		return nil, err
 	}
-	return &Guard{users: v, certs: keeper, table: admission.NewTable(strangersMax, clientsMax, "", "", nil),
+	return &Guard{users: users.NewVerifier(file), certs: keeper, table: admission.NewTable(strangersMax, clientsMax, "", "", nil),
 		failures: admission.NewFailures(failureRate, failureBurst)}, nil
 }
 

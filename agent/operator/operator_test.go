@@ -5,12 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"cistern/gossip/await"
 	"cistern/segstore/table"
@@ -119,34 +117,6 @@ func TestRows(t *testing.T) {
 	}
 	if string(Value([]byte("hash"))) != "hash" || Revision([]byte("hash")) != 0 {
 		t.Error("a value without signature has to stay as it is, with revision 0")
-	}
-}
-
-func TestReplace(t *testing.T) {
-	k, other := newKey(t, ""), newKey(t, "")
-	row := Row{Table: "users", Site: "s", Key: "u", Value: []byte("hash")}
-	seal := func(k *Key, revision uint64) []byte {
-		r := row
-		r.Revision = revision
-		return k.Seal(r)
-	}
-	for name, test := range map[string]struct {
-		old  []byte
-		want uint64 // 0: an error
-	}{
-		"new":                            {nil, 1000},
-		"without signature":              {[]byte("hash"), 1000},
-		"revision of an earlier version": {seal(other, 7), 1000},
-		"changed in the same second":     {seal(other, 1000), 1001},
-		"clock is behind that of others": {seal(other, 5000), 5001},
-		"false revision":                 {seal(other, 1000+86401), 0},
-		"highest revision":               {seal(other, math.MaxUint64), 0},
-		"own clock was wrong before":     {seal(k, 1<<40), 1<<40 + 1},
-	} {
-		sealed, err := k.Replace(test.old, row, time.Unix(1000, 0))
-		if Revision(sealed) != test.want || (err == nil) != (test.want > 0) {
-			t.Errorf("%s: got revision %d, %v, want %d", name, Revision(sealed), err, test.want)
-		}
 	}
 }
 

@@ -15,7 +15,7 @@ type Row struct {
 	Table    string // without prefix, such as "users"
 	Site     string // the name of the site, as in the configuration
 	Key      string
-	Revision uint64 // of the key's value: higher than that of the former one; see Key.Replace
+	Revision uint64 // of the key's value: higher than that of the former one
 	Value    []byte // an empty one deletes the key
 }
 
@@ -45,19 +45,6 @@ func CheckRevision(revision uint64, now time.Time) error {
 		return fmt.Errorf("the gateway returns revision %d, which is in the future: correct the clock of this machine, or use a gateway that you trust", revision)
 	}
 	return nil
-}
-
-// Replace seals a row that replaces the value old, as a gateway has returned it. now becomes the revision: a false gateway that
-// keeps the row can't replace later changes with it.
-func (k *Key) Replace(old []byte, r Row, now time.Time) ([]byte, error) {
-	last := Revision(old)
-	if _, _, err := (PublicKeys{k.Public()}).Open(r, old); err != nil {
-		if err := CheckRevision(last, now); err != nil {
-			return nil, err
-		}
-	}
-	r.Revision = max(last+1, uint64(max(0, now.Unix())))
-	return k.Seal(r), nil
 }
 
 // split returns the parts of a sealed value. If it is not signed, ok is false and value is all of it.

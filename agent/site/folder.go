@@ -31,8 +31,8 @@ type Folder struct {
 	Logger *slog.Logger
 	// SaveCursors saves the site's drain cursors in the store, for a drain without the site.
 	SaveCursors func(before, image *metadata.Image) error
-	// SaveRetained saves the retained messages of a gateway on its own, before its logs are set aside.
-	SaveRetained func() error
+	// SaveTables saves the retained messages and the users of a standalone gateway, before its logs are orphaned.
+	SaveTables func() error
 }
 
 // ownerKey is the key for the owner of the logs in a data folder: a site, or the gateway itself. Offsets, epochs and
@@ -232,7 +232,7 @@ func (s *Site) claimLogs() (err error) {
 	}
 	o := &s.owner
 	if !o.IsSite {
-		if err := s.cfg.SaveRetained(); err != nil {
+		if err := s.cfg.SaveTables(); err != nil {
 			return err
 		}
 	}

@@ -18,13 +18,10 @@ import (
 func (s *Site) HandleOrders(server *status.Server) {
 	operators := &operator.Authenticator{Keys: s.config.Site.OperatorKeys(), File: filepath.Join(s.config.Gateway.Data, "operator")}
 	server.Remote, server.AdmitOperator = s.Port.Listener(status.Protocol), operators.Admit
-	status.PutUser.Handle(server, func(ctx context.Context, o status.UserOrder) error { return s.Users.PutUser(ctx, o.Name, o.Hash) })
-	status.GetUsers.Handle(server, s.Users.list)
 	status.Evacuate.Handle(server, s.Evacuate)
 	status.RemoveMember.Handle(server, s.RemoveMember)
 	status.Elect.Handle(server, s.Elect)
 	status.Invite.Handle(server, s.invite)
-	status.GetOverrides.Handle(server, s.overrides)
 	status.ApplyStreams.Handle(server, func(ctx context.Context, _ struct{}) (status.ApplyAnswer, error) {
 		changed, err := s.ApplyStreams(ctx, nil)
 		return status.ApplyAnswer{Streams: changed}, err

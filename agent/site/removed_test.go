@@ -28,7 +28,7 @@ func openFolder(t *testing.T) Folder {
 	}
 	t.Cleanup(func() { store.Close() })
 	return Folder{Config: &c, Store: store, Logger: slog.New(slog.DiscardHandler),
-		SaveCursors: func(_, _ *metadata.Image) error { return nil }, SaveRetained: func() error { return nil }}
+		SaveCursors: func(_, _ *metadata.Image) error { return nil }, SaveTables: func() error { return nil }}
 }
 
 // TestOldImageIsNoRemoval: run may still work with an image from before the registration, when the registrar has

@@ -44,6 +44,8 @@ type Config struct {
 	IsDiskLow   func() bool  // the backlog may soon have no room here; may be nil
 	IsChanging  func() bool  // the settings of streams may differ from the site's for a while
 
+	UnsignedUsers func() (old, ignored []string) // see users.Store.Unsigned
+
 	// For Fitness. They must not wait for the disk.
 	RejectsForSpace func() bool   // the quotas reject the records of all devices here, since the disk is nearly full
 	ListenerFault   func() string // why devices can't connect to an MQTT listener, or ""
@@ -68,7 +70,6 @@ type Site struct {
 	Port     *port.Port
 	Gossip   *gossip.Membership
 	Floating *floating.Address // Start does not run it
-	Users    *Users            // nil before OpenUsers
 	Address  string            // of the site port, for other gateways
 	SaltKey  []byte            // see users.Verifier
 

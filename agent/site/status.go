@@ -29,8 +29,8 @@ func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
 		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinCure(s.Gossip.Addr()))
 	}
 	d.Site.Address = s.floatingStatus()
-	d.Site.NoOperators = len(s.Users.operators) == 0
-	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.Users.unsigned()
+	d.Site.NoOperators = len(s.config.Site.Operators) == 0
+	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.cfg.UnsignedUsers()
 	if d.Site.Quorum.Removed {
 		d.MQTT.Listeners = []status.Listener{} // closed: see WhileMember
 	}

@@ -56,7 +56,7 @@ func TestOrdersWithoutHandlers(t *testing.T) {
 	s, _ := start(t, example())
 	c := NewClient(s.Socket)
 	for want, patterns := range map[error]string{
-		ErrNoSite:           "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite, POST /site/apply, POST /site/user, GET /site/users",
+		ErrNoSite:           "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite, POST /site/apply",
 		ErrNoUplink:         "POST /drain/pause, POST /drain/skip, POST /drain/retry",
 		update.ErrNoPackage: "GET /update, POST /update, POST /update/install",
 	} {
@@ -66,8 +66,8 @@ func TestOrdersWithoutHandlers(t *testing.T) {
 			}
 		}
 	}
-	if _, err := GetOverrides.Send(t.Context(), c, UserQuery{}); err == nil || !strings.Contains(err.Error(), "404") {
-		t.Errorf("overrides: got %v, want status 404", err)
+	if _, err := GetLogins.Send(t.Context(), c, UserQuery{}); err == nil || !strings.Contains(err.Error(), "404") {
+		t.Errorf("logins: got %v, want status 404", err)
 	}
 }
 

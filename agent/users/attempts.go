@@ -39,7 +39,6 @@ type attemptQueue struct {
 type attempt struct {
 	proof   proof
 	from    origin
-	isKnown func() bool // fast check with the vault; false if the vault has no proof
 	matches func() bool // the slow check
 	waiters int         // calls of do that wait for the result
 	started bool
@@ -61,7 +60,7 @@ func newAttemptQueue() *attemptQueue {
 // check. If ctx ends first, do returns errBusy.
 func (q *attemptQueue) do(ctx context.Context, c *attempt) (ok bool, err error) {
 	q.mu.Lock()
-	if _, ok := q.right[c.proof]; ok || c.isKnown() {
+	if _, ok := q.right[c.proof]; ok {
 		q.mu.Unlock()
 		return true, nil
 	}
@@ -86,21 +85,6 @@ func (q *attemptQueue) do(ctx context.Context, c *attempt) (ok bool, err error) 
 		q.leave(c)
 		return false, errBusy
 	}
-}
-
-// answerKnown ends the waiting checks that the vault can answer now.
-func (q *attemptQueue) answerKnown() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.waiting = slices.DeleteFunc(q.waiting, func(c *attempt) bool {
-		if !c.isKnown() {
-			return false
-		}
-		c.ok = true
-		delete(q.pending, c.proof)
-		close(c.done)
-		return true
-	})
 }
 
 // leave removes a check from the queue if no other call waits for it.

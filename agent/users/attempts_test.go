@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,7 +24,7 @@ func slowResult(ok bool) func() bool {
 
 // newCheck returns a check of password n.
 func newCheck(from origin, n int, matches func() bool) *attempt {
-	return &attempt{proof: proofNumber(n), from: from, isKnown: func() bool { return false }, matches: matches}
+	return &attempt{proof: proofNumber(n), from: from, matches: matches}
 }
 
 // proofNumber returns a different proof for each n.
@@ -118,55 +117,4 @@ func TestCancelledCheckIsRemoved(t *testing.T) {
 			t.Errorf("got %+v after all checks ended, want an empty queue", q)
 		}
 	})
-}
-
-// After a restart the vault opens when vaultParts users have logged in, not earlier.
-func TestVault(t *testing.T) {
-	slowCheck = 0
-	defer func() { slowCheck = time.Millisecond }()
-	file := filepath.Join(t.TempDir(), "passwords")
-	const n = 10 * vaultParts
-	all := make([]hash, n)
-	password := func(i int) []byte { return fmt.Append(nil, "password ", i) }
-	for i := range all {
-		var err error
-		if all[i], err = newHash(string(password(i)), iterations); err != nil {
-			t.Fatal(err)
-		}
-	}
-	login := func(v *vault, i int) {
-		t.Helper()
-		if !v.has(all[i], password(i)) && !v.matches(all[i], password(i)) {
-			t.Fatalf("user %d, right password: got false, want true", i)
-		}
-		if v.has(all[i], password(i+1)) || v.matches(all[i], password(i+1)) {
-			t.Fatalf("user %d, wrong password: got true, want false", i)
-		}
-	}
-	v := openVault(file)
-	for i := range all {
-		login(v, i)
-	}
-	v.save()
-
-	v = openVault(file)
-	for i := range vaultParts - 1 { // each has another part of the key
-		login(v, i)
-	}
-	if v.key != nil {
-		t.Fatalf("the vault is open after %d users, want %d", vaultParts-1, vaultParts)
-	}
-	for i := vaultParts - 1; i < n; i++ {
-		login(v, i)
-	}
-	if want := vaultParts + n; v.slow != want { // and the wrong passwords
-		t.Errorf("got %d slow checks, want %d", v.slow, want)
-	}
-	if changed, err := newHash("new", iterations); err != nil || !v.matches(changed, []byte("new")) || len(v.fresh) != 1 {
-		t.Errorf("new password: got %v and %d entries to save, want 1", err, len(v.fresh))
-	}
-	v.save()
-	if v = openVault(file); len(v.entries) != n+1 {
-		t.Errorf("got %d entries, want %d", len(v.entries), n+1)
-	}
 }

@@ -25,8 +25,10 @@ const (
 	nameBytesMax = 256
 	passwordMin  = 1
 	passwordMax  = 1024
-	fileBytesMax = 8 << 20
 )
+
+// MaxFileBytes is the largest size of a password file.
+const MaxFileBytes = 8 << 20
 
 // File is the content of a password file.
 type File struct {
@@ -45,24 +47,21 @@ type line struct {
 // Open reads a password file. If it does not exist, the result has no users. Wrong lines are
 // ignored; see Problem.
 func Open(path string) (*File, error) {
-	f := &File{path: path, users: map[string]hash{}, removed: map[string]bool{}}
-	text, err := textfile.Read(path, fileBytesMax)
-	if errors.Is(err, fs.ErrNotExist) {
-		return f, nil
-	}
-	if err != nil {
+	text, err := textfile.Read(path, MaxFileBytes)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	f.parse(text)
-	return f, nil
+	return Parse(path, text), nil
 }
 
-func (f *File) parse(text []byte) {
+// Parse is Open for the text of a file. path is used in errors.
+func Parse(path string, text []byte) *File {
+	f := &File{path: path, users: map[string]hash{}, removed: map[string]bool{}}
 	n := 0
 	for text := range strings.Lines(string(text)) {
 		n++
 		text = strings.TrimSpace(text)
-		if name, ok := strings.CutPrefix(text, removedPrefix); ok {
+		if name, ok := strings.CutPrefix(text, removedPrefix); ok && ValidateName(name) == nil {
 			f.removed[name] = true
 		}
 		if text == "" || text[0] == '#' {
@@ -73,6 +72,7 @@ func (f *File) parse(text []byte) {
 			f.badLines = append(f.badLines, l)
 		}
 	}
+	return f
 }
 
 // add adds the user of a line to f. If there are several lines of one user, the last one counts, as in
@@ -128,12 +128,27 @@ func (f *File) Names() []string {
 	return names
 }
 
-// Has reports whether the file has a user with this hash, which may be Removed.
-func (f *File) Has(name, hash string) bool {
+// Get returns the hash of a user's password, Removed, or "" for an unknown name.
+func (f *File) Get(name string) (hash string) {
 	if h, ok := f.users[name]; ok {
-		return h.text == hash
+		return h.text
 	}
-	return hash == Removed && f.removed[name]
+	if f.removed[name] {
+		return Removed
+	}
+	return ""
+}
+
+// Hashes returns the result of Get for each user, including removed ones.
+func (f *File) Hashes() map[string]string {
+	all := make(map[string]string, len(f.users))
+	for name := range f.removed {
+		all[name] = Removed
+	}
+	for name, h := range f.users {
+		all[name] = h.text
+	}
+	return all
 }
 
 // Set adds a user, or changes its password.
@@ -173,9 +188,6 @@ func (f *File) forget(name string) (found bool) {
 	f.badLines = slices.DeleteFunc(f.badLines, func(l line) bool { return l.user == name })
 	return len(f.badLines) < n
 }
-
-// Table is the name of the table with a site's users.
-const Table = "users"
 
 // Removed stands for the hash of a removed user. The name is kept, since a certificate with that name has to be refused,
 // while certificates with unknown names are accepted.
@@ -227,16 +239,17 @@ func Edit(path string, change func(*File) error) error {
 	if err := change(f); err != nil {
 		return err
 	}
-	return atomicfile.Write(path, f.write)
+	return atomicfile.WriteBytes(path, f.Text())
 }
 
-func (f *File) write(to *os.File) error {
+// Text returns the content of the file, sorted by name.
+func (f *File) Text() []byte {
 	var text bytes.Buffer
 	for _, name := range f.Names() {
 		fmt.Fprintf(&text, "%s:%s\n", name, f.users[name].text)
 	}
 	for _, name := range slices.Sorted(maps.Keys(f.removed)) {
-		if f.Has(name, Removed) {
+		if f.Get(name) == Removed {
 			fmt.Fprintln(&text, removedPrefix+name)
 		}
 	}
@@ -245,6 +258,5 @@ func (f *File) write(to *os.File) error {
 			fmt.Fprintln(&text, l.text)
 		}
 	}
-	_, err := text.WriteTo(to)
-	return err
+	return text.Bytes()
 }

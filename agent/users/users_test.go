@@ -1,7 +1,10 @@
 package users
 
 import (
+	"bytes"
 	"context"
+	"crypto/pbkdf2"
+	"crypto/sha512"
 	"errors"
 	"net/netip"
 	"os"
@@ -11,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/bridge/broker"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/await"
 	"cistern/gossip/textfile"
@@ -144,8 +148,7 @@ func TestEditKeepsBadLines(t *testing.T) {
 
 func TestVerifier(t *testing.T) {
 	path := newFile(t, "adam", "right")
-	v, err := NewVerifier(path)
-	await.NoError(t, err)
+	v := verifierOf(t, path)
 	check := func(user, password string) error {
 		return v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password))
 	}
@@ -174,15 +177,14 @@ func TestVerifier(t *testing.T) {
 
 func TestVerifierSeesChanges(t *testing.T) {
 	path := newFile(t, "adam", "old", "eve", "pw")
-	v, err := NewVerifier(path)
-	await.NoError(t, err)
+	v := verifierOf(t, path)
 	await.NoError(t, v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("old")))
 	edit(t, path, func(f *File) error {
 		return errors.Join(f.Set("adam", "new"), f.Remove("eve"))
 	})
 	later := time.Now().Add(time.Minute) // for file systems with coarse times
 	await.NoError(t, os.Chtimes(path, later, later))
-	v.watch = textfile.NewWatch(path) // checks the file at once
+	v.Directory.(*WatchedFile).watch = textfile.NewWatch(path) // checks the file at once
 	for user, password := range map[string]string{"adam": "old", "eve": "pw"} {
 		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password)); !errors.Is(err, mqtt.ErrBadCredentials) {
 			t.Errorf("%s with %s: got %v, want ErrBadCredentials", user, password, err)
@@ -194,12 +196,9 @@ func TestVerifierSeesChanges(t *testing.T) {
 
 	// While the file can't be read, the users that it had can connect.
 	await.NoError(t, os.Remove(path))
-	v.watch = textfile.NewWatch(path)
+	v.Directory.(*WatchedFile).watch = textfile.NewWatch(path)
 	if err := v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("new")); err != nil {
 		t.Errorf("known user without a file: %v", err)
-	}
-	if err := v.Authenticate(t.Context(), netip.Addr{}, "zoe", nil); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("unknown user without a file: got %v, want ErrNotExist", err)
 	}
 	if err := v.Problem(); !errors.Is(err, os.ErrNotExist) || !strings.Contains(err.Error(), "until it can be read again") {
 		t.Errorf("Problem without a file: got %v, want ErrNotExist with an explanation", err)
@@ -229,7 +228,8 @@ func TestConcurrentEdits(t *testing.T) {
 // Hashes of Mosquitto 1.6 and 2.1 work. The latter were made with the reference implementation of
 // argon2.
 func TestOtherHashes(t *testing.T) {
-	v, err := NewVerifier("testdata/mosquitto_1.6_and_2.1")
+	f, err := Watch("testdata/mosquitto_1.6_and_2.1")
+	v := NewVerifier(f)
 	if err != nil || v.Problem() != nil {
 		t.Fatal(err, v.Problem())
 	}
@@ -245,8 +245,7 @@ func TestOtherHashes(t *testing.T) {
 
 // A file of mosquitto_passwd 2.0.11 works unchanged.
 func TestMosquittoPasswd(t *testing.T) {
-	v, err := NewVerifier("testdata/mosquitto_passwd")
-	await.NoError(t, err)
+	v := verifierOf(t, "testdata/mosquitto_passwd")
 	if err := v.Problem(); err != nil {
 		t.Error(err)
 	}
@@ -265,7 +264,49 @@ func TestMosquittoPasswd(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	f.Add("adam:$7$101$YQ==$YQ==\n#\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		file := &File{path: "f", users: map[string]hash{}}
-		file.parse([]byte(text))
+		Parse("f", []byte(text))
 	})
+}
+
+func verifierOf(t *testing.T, path string) *Verifier {
+	t.Helper()
+	f, err := Watch(path)
+	await.NoError(t, err)
+	return NewVerifier(f)
+}
+
+// A removed user differs from a name that never was a user, also after further edits of the file, until it is added again.
+func TestRemovedUsers(t *testing.T) {
+	path := newFile(t, "gone", "a", "back", "b")
+	edit(t, path, func(f *File) error { return errors.Join(f.Remove("gone"), f.Remove("back")) })
+	edit(t, path, func(f *File) error { return f.Set("back", "d") })
+	v := verifierOf(t, path)
+	await.NoError(t, v.Problem())
+	for user, want := range map[string][2]bool{"gone": {false, true}, "back": {true, false}, "never": {}} {
+		if a := v.Account(user); [2]bool{a.Password != 0, a.IsRemoved} != want || v.Has(user) != want[0] {
+			t.Errorf("%s: got %+v, want a password and a removal: %v", user, a, want)
+		}
+	}
+}
+
+// SCRAM needs the password. No stored hash is its SaltedPassword, so hashes without keys of their own have no SCRAM.
+func TestSCRAMKeys(t *testing.T) {
+	hash, _ := Hash("secret", false)
+	other, _ := Hash("other", false)
+	v := verifierOf(t, write(t, "new:"+hash+"\nold:"+withoutSCRAM(hash)+"\nedited:"+withoutSCRAM(other)+hash[len(withoutSCRAM(hash)):]+"\n"))
+	for user, want := range map[string]bool{"new": true, "old": false, "edited": false, "unknown": false} {
+		keys := v.SCRAM(user)
+		stored, _ := v.lookup(user)
+		logsIn := func(salted []byte) bool {
+			stored, _ := broker.SCRAMKeysOf(salted)
+			return bytes.Equal(stored, keys.StoredKey)
+		}
+		salted, _ := pbkdf2.Key(sha512.New, "secret", keys.Salt, keys.Iterations, sha512.Size)
+		if logsIn(salted) != want || len(keys.Salt) != saltBytes {
+			t.Errorf("%s: got %+v, want a login with the password: %v", user, keys, want)
+		}
+		if logsIn(stored.sum) || logsIn(keys.StoredKey) || logsIn(keys.ServerKey) {
+			t.Errorf("%s: a stored value is a login", user)
+		}
+	}
 }

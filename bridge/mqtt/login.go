@@ -17,7 +17,7 @@ type Account struct {
 	IsRemoved bool   // the operator has removed the user, so its certificate is refused, too
 }
 
-// Accounts returns the current Account of a name. It is nil on a site of one that has no password file.
+// Accounts returns the current Account of a name. It may be nil.
 type Accounts func(user string) Account
 
 // Login has the proofs with which an MQTT or Kafka client has logged in. It is not safe for concurrent use.
@@ -135,12 +135,13 @@ func (c *conn) checkRights() {
 // mayReceive reports whether the access rules allow the client to receive a topic now. Any goroutine may call it.
 func (c *conn) mayReceive(topic string) bool { return c.rights == nil || c.rights.MayReceive(topic) }
 
-// isRemoved reports whether the owner of a session or a will was removed. On a site, a user that is unknown here may be in the
-// password file of another gateway.
+// isRemoved reports whether the owner of a session or a will was removed. On a site, a user that is unknown here may be new, or be
+// valid only at another gateway.
 func (s *Server) isRemoved(o session.Owner) bool {
 	if o.User == "" || s.config.Accounts == nil {
 		return false
 	}
 	a, isSite := s.config.Accounts(o.User), s.config.WasAway != nil
-	return a.IsRemoved || a.Password == 0 && !o.Certified && !isSite
+	hadPassword := s.config.Auth != nil && !o.Certified
+	return a.IsRemoved || hadPassword && a.Password == 0 && !isSite
 }

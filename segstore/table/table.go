@@ -120,6 +120,9 @@ func New(c Config) *Table {
 	return t
 }
 
+// Name returns Config.Name.
+func (t *Table) Name() string { return t.c.Name }
+
 // Exists reports whether the table has a stream. It is created for the first value.
 func (t *Table) Exists() bool {
 	return t.c.Store.Log(t.id) != nil || t.c.Replicas != nil && t.c.Replicas.Image().Partition(t.id) != nil
