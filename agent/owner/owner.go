@@ -1,4 +1,3 @@
-// Package owner finds the user who owns a file.
 package owner
 
 import (

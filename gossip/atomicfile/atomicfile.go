@@ -18,7 +18,8 @@ import (
 // new one. The mode is 0600 unless fill changes it.
 //
 // If root writes, the file gets the owner of the replaced file, or else of the folder. So a
-// service with a user of its own can read files that its administrator wrote.
+// service with a user of its own can read files that its administrator wrote. In /etc/cistern,
+// which belongs to root and the service's group, the mode is 0640 for that reason.
 func Write(path string, fill func(*os.File) error) error { return write(path, fill, os.Rename) }
 
 // Create is Write for a new file. If the file exists, it returns fs.ErrExist and changes nothing.
@@ -69,14 +70,24 @@ func inherit(f *os.File, path string) error {
 		return nil
 	}
 	info, err := os.Lstat(path)
+	dir, dirErr := os.Stat(filepath.Dir(path))
 	if errors.Is(err, fs.ErrNotExist) {
-		info, err = os.Stat(filepath.Dir(path))
+		info, err = dir, nil
 	}
-	if err != nil {
+	if err := errors.Join(err, dirErr); err != nil {
 		return err
 	}
 	owner, _ := sys.StatOf(info) // Windows has no root
-	return f.Chown(owner.UID, owner.GID)
+	if dirOwner, _ := sys.StatOf(dir); dirOwner.IsSharedWithService() {
+		owner = dirOwner
+	}
+	if err := f.Chown(owner.UID, owner.GID); err != nil {
+		return err
+	}
+	if owner.IsSharedWithService() {
+		return f.Chmod(0o640)
+	}
+	return nil
 }
 
 // MkdirAll creates a folder and its missing parents, and syncs the parents. Otherwise a power

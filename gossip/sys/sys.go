@@ -10,8 +10,10 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strconv"
+	"strings"
 )
 
 // Stat has the fields of stat(2) that fs.FileInfo lacks.
@@ -37,32 +39,58 @@ func ExposedTo(info fs.FileInfo) string {
 	case mode&0o007 != 0 || !ok:
 		return "others"
 	}
-	name := strconv.Itoa(s.GID)
-	if g, err := user.LookupGroupId(name); err == nil {
-		name = g.Name
-	}
+	name := GroupName(s.GID)
 	if s.GID == 0 || name == serviceGroup {
 		return ""
 	}
 	return "the group " + name
 }
 
-// ProtectCommand returns the command that makes a file secret. If its folder belongs to another user, as /etc/cistern
-// does, the command also gives it to that user: otherwise the service could not read it any more.
+// GroupName returns the name of a group, or the number if it has none.
+func GroupName(gid int) string {
+	number := strconv.Itoa(gid)
+	if g, err := user.LookupGroupId(number); err == nil {
+		return g.Name
+	}
+	return number
+}
+
+// IsSharedWithService reports whether root owns a file or directory, and the package's service reads it through its group, as
+// it does /etc/cistern.
+func (s Stat) IsSharedWithService() bool { return s.UID == 0 && GroupName(s.GID) == serviceGroup }
+
+// ProtectCommand returns the command that makes a file secret, and leaves it readable for the gateway: through the service's
+// group in /etc/cistern, or as the owner in a directory of another user.
 func ProtectCommand(path string) string {
-	uid := func(path string) int {
+	stat := func(path string) Stat {
 		info, err := os.Stat(path)
 		if err != nil {
-			return -1
+			return Stat{UID: -1}
 		}
 		s, _ := StatOf(info)
-		return s.UID
+		return s
 	}
-	folder := uid(filepath.Dir(path))
-	if u, err := user.LookupId(strconv.Itoa(folder)); err == nil && folder > 0 && uid(path) != folder {
-		return fmt.Sprintf("sudo chown %s %s && sudo chmod 600 %[2]s", u.Username, path)
+	dir, quoted := stat(filepath.Dir(path)), ShellQuote(path)
+	if dir.IsSharedWithService() {
+		return fmt.Sprintf("sudo chown root:%s %s && sudo chmod 640 %[2]s", serviceGroup, quoted)
 	}
-	return "chmod 600 " + path
+	if dir.UID > 0 && stat(path).UID != dir.UID {
+		// That user could have put a link there, which root's chown and chmod would follow.
+		if u, err := user.LookupId(strconv.Itoa(dir.UID)); err == nil {
+			return fmt.Sprintf("sudo chown -h %s %s && sudo -u %[1]s chmod 600 %[2]s", u.Username, quoted)
+		}
+	}
+	return "chmod 600 " + quoted
+}
+
+var shellWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
+
+// ShellQuote returns text as one word for a shell. Use it for each path in a command that a person is told to run.
+func ShellQuote(text string) string {
+	if shellWord.MatchString(text) {
+		return text
+	}
+	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 }
 
 // SameFile reports whether two paths lead to the same existing file or folder.

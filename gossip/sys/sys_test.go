@@ -5,6 +5,7 @@ package sys
 import (
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -35,7 +36,15 @@ func TestSecretFiles(t *testing.T) {
 	if err := os.Chown(dir, nobody, nobody); err != nil {
 		t.Fatal(err)
 	}
-	if got := ProtectCommand(path); !strings.HasPrefix(got, "sudo chown nobody "+path+" && sudo chmod 600") {
+	if got := ProtectCommand(path); !strings.HasPrefix(got, "sudo chown -h nobody "+path+" && sudo -u nobody chmod 600") {
 		t.Errorf("in a folder of the service: got %s", got)
+	}
+}
+
+func TestShellQuote(t *testing.T) {
+	for _, text := range []string{"/etc/cistern/site.key", "", "a b", "it's; $(id) `id` \"*\"\n\\"} {
+		if got, err := exec.Command("sh", "-c", "printf '%s|' "+ShellQuote(text)).Output(); err != nil || string(got) != text+"|" {
+			t.Errorf("%q: the shell got %q, %v", text, got, err)
+		}
 	}
 }

@@ -19,11 +19,18 @@ func StatOf(info fs.FileInfo) (_ Stat, ok bool) {
 	return Stat{int(s.Uid), int(s.Gid), uint64(s.Ino), unix.Major(uint64(s.Dev)), unix.Minor(uint64(s.Dev))}, true
 }
 
-// CheckRead returns an error unless this process may read a file.
-func CheckRead(path string) error { return unix.Access(path, unix.R_OK) }
+// CheckRead returns an error unless this process may read a file. The effective IDs count, as they do for an open.
+func CheckRead(path string) error { return access(path, unix.R_OK) }
 
 // CheckCreate returns an error unless this process may create files in a folder.
-func CheckCreate(dir string) error { return unix.Access(dir, unix.W_OK|unix.X_OK) }
+func CheckCreate(dir string) error { return access(dir, unix.W_OK|unix.X_OK) }
+
+// CheckWrite returns an error unless this process may write to a file.
+func CheckWrite(path string) error { return access(path, unix.W_OK) }
+
+func access(path string, mode uint32) error {
+	return unix.Faccessat(unix.AT_FDCWD, path, mode, unix.AT_EACCESS)
+}
 
 // Lock waits until no other process has locked a file or folder, and locks it until it is closed.
 func Lock(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_EX) }

@@ -10,6 +10,7 @@ import (
 
 func StatOf(fs.FileInfo) (Stat, bool)   { return Stat{}, false }
 func CheckRead(string) error            { return nil }
+func CheckWrite(string) error           { return nil }
 func CheckCreate(string) error          { return nil }
 func Lock(*os.File) error               { return nil }
 func TryLock(*os.File) error            { return nil }
