@@ -10,6 +10,7 @@ import (
 	"hash"
 	"math/rand/v2"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"cistern/segstore/vfs"
@@ -162,6 +163,9 @@ func (w *writer) prepare() error {
 func (w *writer) begin(first int64) (err error) {
 	w.f = &File{Name: fmt.Sprintf("%s-%d/%020d.log", w.p.Stream, w.p.Partition, first), FirstOffset: first}
 	w.p.Files, w.sum = append(w.p.Files, w.f), sha256.New()
+	if strings.ContainsAny(w.p.Stream, `/\`) { // root may run this, and must not let a gateway choose where it writes
+		return fmt.Errorf("the gateway has sent the invalid stream name %.80q", w.p.Stream)
+	}
 	path := filepath.Join(w.Dir, w.f.Name)
 	if err := w.FS.MkdirAll(filepath.Dir(path)); err != nil {
 		return err

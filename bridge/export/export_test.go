@@ -2,6 +2,7 @@ package export
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -284,5 +285,23 @@ func TestSmallBatchesAreExportedCompressed(t *testing.T) {
 	})
 	if want := []metadata.Codec{metadata.CodecLZ4}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("got codecs %v, want %v; error: %v", got, want, err)
+	}
+}
+
+// oneStream is a Source with one empty piece of a stream.
+type oneStream struct {
+	Source
+	name string
+}
+
+func (s oneStream) Export(_ context.Context, _ Query, add func(*Piece) error) error {
+	return add(&Piece{Partition: metadata.PartitionID{Stream: s.name}, Batches: []byte("chosen by the gateway")})
+}
+
+func TestGatewayCannotChooseWhereExportWrites(t *testing.T) {
+	parent := t.TempDir()
+	_, err := Export(t.Context(), oneStream{name: "../outside"}, Options{Dir: filepath.Join(parent, "out"), FS: vfs.OS, Progress: func(int64) {}})
+	if _, missing := os.Stat(filepath.Join(parent, "outside-0")); missing == nil || !strings.Contains(fmt.Sprint(err), "invalid stream name") {
+		t.Errorf("got %v, and the directory outside exists: %t; want an error and none", err, missing == nil)
 	}
 }
