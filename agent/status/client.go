@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"unicode/utf8"
 
+	"cistern/agent/owner"
 	"cistern/agent/update"
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
@@ -37,10 +38,10 @@ type Client struct {
 }
 
 // NewClient returns a client for the gateway with that unix socket. Each request has a connection
-// of its own.
+// of its own. Root only talks to the user who controls the socket's directory: see owner.Dial.
 func NewClient(socket string) *Client {
 	return newClient(socket, func(ctx context.Context) (net.Conn, error) {
-		return (&net.Dialer{Timeout: readTimeout}).DialContext(ctx, "unix", socket)
+		return owner.Dial(ctx, &net.Dialer{Timeout: readTimeout}, socket)
 	})
 }
 
@@ -53,7 +54,9 @@ func NewRemoteClient(address string, dial func(ctx context.Context, address, pro
 }
 
 func newClient(address string, dial func(context.Context) (net.Conn, error)) *Client {
-	return &Client{address: address, http: http.Client{Transport: &http.Transport{
+	// A gateway sends no redirects. One that was taken over must not choose the requests of a client.
+	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	return &Client{address: address, http: http.Client{CheckRedirect: noRedirect, Transport: &http.Transport{
 		DialContext:           func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
 		DisableKeepAlives:     true,
 		ExpectContinueTimeout: writeTimeout,
