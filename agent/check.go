@@ -122,8 +122,10 @@ func exposed(file, danger string, uid int) string {
 	}
 	cure := sys.ProtectCommand(file)
 	fileOwner, _ := owner.Of(file)
-	if folderOwner, _ := owner.Of(filepath.Dir(file)); uid != 0 && fileOwner != uid && folderOwner != uid {
-		cure = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and name that in the configuration", uid, file)
+	folderOwner, _ := owner.Of(filepath.Dir(file))
+	isGateways := fileOwner == uid || folderOwner == uid || sys.SameFile(filepath.Dir(file), config.PackageFolder)
+	if uid != 0 && !isGateways {
+		cure = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and name that in the configuration", uid, sys.ShellQuote(file))
 	}
 	who := strings.Replace(sys.ExposedTo(info), "others", "other users of this computer", 1)
 	return fmt.Sprintf("%s: %s can read it, and %s: %s", file, who, danger, cure)
@@ -140,8 +142,9 @@ func CheckStart(c config.Config) (running bool, errs []error) {
 		_, _, err := site.Host(&c)
 		errs = append(errs, err)
 	}
-	errs = append(errs, listen.Try(&a.config, running)...)
-	return running, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	// The service may have the capability for low ports, and only root can see which program has a port.
+	taken, _ := owner.AsRoot(func() ([]error, error) { return listen.Try(&a.config, running), nil })
+	return running, slices.DeleteFunc(append(errs, taken...), func(err error) bool { return err == nil })
 }
 
 // checkStore returns an error if the data folder can't be opened, if a stream has
@@ -170,7 +173,7 @@ func (a *Agent) checkStore() (running bool, err error) {
 // this user. A check by root needs this, since root can read all files.
 func CheckOwner(c *config.Config) []error {
 	uid, ok := owner.Of(c.Gateway.Data)
-	if os.Geteuid() != 0 || !ok || uid == 0 {
+	if os.Getuid() != 0 || !ok || uid == 0 {
 		return nil
 	}
 	return checkReadable(uid, c.Secrets())
@@ -182,7 +185,7 @@ func checkReadable(uid int, secrets []string) (errs []error) {
 		info, err := os.Stat(file)
 		if has, ok := owner.Of(file); err == nil && ok && has != uid && info.Mode()&0o044 == 0 {
 			name := owner.Name(uid)
-			errs = append(errs, fmt.Errorf("%s belongs to %s, and the gateway, which runs as %s, can't read it: chown %s %s", file, owner.Name(has), name, name, file))
+			errs = append(errs, fmt.Errorf("%s belongs to %s, and the gateway, which runs as %s, can't read it: chown -h %s %s", file, owner.Name(has), name, name, sys.ShellQuote(file)))
 		}
 	}
 	return errs

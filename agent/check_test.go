@@ -129,7 +129,7 @@ func TestCheckReadable(t *testing.T) {
 	if err := checkReadable(os.Getuid(), []string{file}); len(err) > 0 {
 		t.Errorf("own file: got %v, want no error", err)
 	}
-	if err := checkReadable(12345, []string{file}); len(err) != 1 || !strings.HasSuffix(err[0].Error(), "chown 12345 "+file) {
+	if err := checkReadable(12345, []string{file}); len(err) != 1 || !strings.HasSuffix(err[0].Error(), "chown -h 12345 "+file) {
 		t.Errorf("file of another user: got %v, want a chown command", err)
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"time"
+
+	"cistern/agent/owner"
 )
 
 // journalLines is the number of lines that Journal writes.
@@ -17,7 +19,7 @@ const journalLines = "5000"
 // Journal writes the latest lines that systemd has of the service cistern, also of earlier runs.
 func Journal(ctx context.Context, w io.Writer) error {
 	c := exec.CommandContext(ctx, "journalctl", "--unit", "cistern", "--lines", journalLines, "--no-pager", "--output", "short-iso", "--quiet")
-	text, err := c.Output()
+	text, err := owner.AsRoot(c.Output)
 	if len(text) == 0 && ctx.Err() == nil {
 		return errors.New("systemd has no log of a service named cistern that this user may read; otherwise the log is where the standard error of `cistern run` goes")
 	}

@@ -125,7 +125,7 @@ func (c *Config) validateFiles(d *document) {
 				c.stamps[f.key] = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
 			}
 			if err := sys.CheckRead(*f.path); err != nil {
-				d.fail(f.key, "it has to belong to the user that the gateway runs as; `sudo cistern check` prints the command", "%s can't be read: %s", *f.path, err)
+				d.fail(f.key, "the user that the gateway runs as needs access; `sudo cistern check` prints the command", "%s can't be read: %s", *f.path, err)
 			}
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
@@ -14,18 +15,24 @@ import (
 	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/listen"
+	"cistern/agent/owner"
 	"cistern/gossip/atomicfile"
+	"cistern/gossip/sys"
 )
 
 // Check is agent.CheckStart for the service: with the rights of its user, and in the sandbox of its unit. It needs root, or
 // the service's user.
 func (s *Service) Check(c config.Config) (running bool, errs []error) { return s.check(c, "") }
 
-// check is Check without the files in the folder staged, which Install gives to the service's user.
+// check is Check without the files in the folder staged, which Install shares with the service's user.
 func (s *Service) check(c config.Config, staged string) (running bool, errs []error) {
+	defer owner.Restore()()
+	if err := s.Owner().EnterDir(c.Gateway.Data); err != nil {
+		return false, []error{err}
+	}
 	for _, f := range c.Files() {
 		if staged == "" || !isBelow(f.Path, staged) {
-			errs = append(errs, s.checkFile(f))
+			errs = append(errs, s.checkFile(&c, f))
 		}
 	}
 	errs = append(errs, s.checkFolder("data in [gateway]", c.Gateway.Data))
@@ -33,6 +40,12 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 		errs = append(errs, s.checkFolder("socket in [status]", filepath.Dir(c.Status.Socket)))
 	}
 	running, others := agent.CheckStart(c)
+	if uid, exists := owner.Of(c.Gateway.Data); !exists || uid != s.uid { // systemd changes that, or checkFolder has the fix
+		others = slices.DeleteFunc(others, func(err error) bool {
+			_, isFile := errors.AsType[*fs.PathError](err)
+			return isFile && errors.Is(err, fs.ErrPermission)
+		})
+	}
 	errs = slices.Concat(errs, s.checkLowPorts(&c), s.explainMosquitto(&c, others))
 	return running, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
@@ -53,19 +66,22 @@ func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error)
 }
 
 // checkFile returns an error if the service can't read a file.
-func (s *Service) checkFile(f config.File) error {
+func (s *Service) checkFile(c *config.Config, f config.File) error {
 	path, _ := filepath.Abs(f.Path)
-	mode := map[bool]string{true: "600", false: "644"}[f.IsSecret]
-	cure := fmt.Sprintf("`sudo install -o %s -m %s %s %s/`, and name this copy", s.User, mode, path, s.Folder)
+	group, quoted := sys.GroupName(s.gid), sys.ShellQuote(path)
+	cure := fmt.Sprintf("`sudo install -g %s -m 640 %s %s/`, and name this copy", group, quoted, s.Folder)
 	problem := s.findBarrier(path)
-	if problem == "" && !s.may("-r", path) {
+	if problem == "" && sys.CheckRead(path) != nil {
 		problem = "the user " + s.User + " may not read it"
 	}
 	if problem == "" {
 		return nil
 	}
-	if filepath.Dir(resolve(path)) == s.Folder {
-		cure = fmt.Sprintf("`sudo chown %s %s && sudo chmod %s %[2]s`", s.User, path, mode)
+	switch {
+	case isBelow(path, c.Gateway.Data): // it may be a link, so root must not be told to copy it
+		cure = "remove it, and send the file again with `cistern config set`"
+	case filepath.Dir(resolve(path)) == s.Folder:
+		cure = fmt.Sprintf("`sudo chown root:%s %s && sudo chmod 640 %[2]s`", group, quoted)
 	}
 	return &config.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Cure: cure}
 }
@@ -77,8 +93,8 @@ func (s *Service) findBarrier(path string) string {
 			return fmt.Sprintf("its sandbox hides %s (%s)", folder, setting)
 		}
 		closed := ""
-		for dir := filepath.Dir(p); dir != filepath.Dir(dir) && !s.may("-x", dir); dir = filepath.Dir(dir) {
-			if _, err := os.Stat(dir); err == nil {
+		for dir := filepath.Dir(p); dir != filepath.Dir(dir) && !canEnter(dir); dir = filepath.Dir(dir) {
+			if exists(dir) {
 				closed = dir
 			}
 		}
@@ -139,12 +155,13 @@ func (s *Service) checkFolder(key, dir string) error {
 		existing = filepath.Dir(existing)
 	}
 	isReadOnly := s.unit.last("ProtectSystem") == "strict" && !s.isListed(resolve(dir), "ReadWritePaths", "BindPaths", "StateDirectory", "RuntimeDirectory")
-	if !s.may("-w", existing) || !s.may("-x", existing) || isReadOnly && existing != dir {
+	quoted := sys.ShellQuote(dir)
+	if sys.CheckCreate(existing) != nil || isReadOnly && existing != dir {
 		problems = append(problems, "it has to exist, and to belong to the user "+s.User)
-		cures = append(cures, fmt.Sprintf("sudo mkdir -p %s && sudo chown -R %s: %[1]s", dir, s.User))
-	} else if lock := filepath.Join(dir, "lock"); exists(lock) && !s.may("-w", lock) {
+		cures = append(cures, fmt.Sprintf("sudo mkdir -p %s && sudo chown -R %s: %[1]s", quoted, s.User))
+	} else if lock := filepath.Join(dir, "lock"); exists(lock) && sys.CheckWrite(lock) != nil {
 		problems = append(problems, "its files belong to another user than "+s.User)
-		cures = append(cures, fmt.Sprintf("sudo chown -R %s: %s", s.User, dir))
+		cures = append(cures, fmt.Sprintf("sudo chown -R %s: %s", s.User, quoted))
 	}
 	if isReadOnly {
 		problems = append(problems, "it is read-only in the sandbox (ProtectSystem)")
@@ -204,9 +221,9 @@ func (s *Service) allowLowPorts(allow bool) error {
 	return err
 }
 
-// resolve returns a path without links. Its end need not exist.
+// resolve returns a path without links. Its end need not exist. It only reads names, so root may do it.
 func resolve(path string) string {
-	if real, err := filepath.EvalSymlinks(path); err == nil {
+	if real, err := owner.AsRoot(func() (string, error) { return filepath.EvalSymlinks(path) }); err == nil {
 		return real
 	}
 	if path == filepath.Dir(path) {
@@ -226,8 +243,5 @@ func isBelow(path, folder string) bool {
 	return err == nil && filepath.IsLocal(relative)
 }
 
-// may reports whether the service's user passes a test of test(1), such as -r, for a path. The kernel decides, so groups and
-// access control lists count.
-func (s *Service) may(test, path string) bool {
-	return s.command("test", test, path).Run() == nil
-}
+// canEnter reports whether this process may look up names in a directory.
+func canEnter(dir string) bool { return exists(dir + "/.") }

@@ -5,19 +5,19 @@ import (
 	"strings"
 
 	"cistern/agent"
+	"cistern/agent/owner"
 )
 
 // FindObstacle returns the reason why the service could not start now, or nil. It needs root, or the service's user.
 func (s *Service) FindObstacle() error {
-	c, err := s.Load()
+	c, err := owner.AsRoot(s.Load)
 	if err != nil {
 		return err
 	}
 	if _, errs := s.Check(c); len(errs) > 0 {
 		return Obstacles(errs)
 	}
-	_, err = agent.Check(c)
-	return err
+	return s.AsUser(func() error { _, err := agent.Check(c); return err })
 }
 
 // Failure returns the reason and the hint that the gateway has reported when it last ended. err is nil if it has not failed.

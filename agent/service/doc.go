@@ -7,5 +7,8 @@
 //	Restart                                             waits until the gateway answers
 //	Undo(change.Name)                                   if that has failed, or later
 //
-// [Service.ReplaceMosquitto] is such a command. The service's user owns /etc/cistern, so root follows no link that leads out of it.
+// [Service.ReplaceMosquitto] is such a command.
+//
+// Root owns /etc/cistern, and the service's group can read it. The data directory belongs to the service's user, so root uses it
+// only through [Service.AsUser]: package owner explains why.
 package service

@@ -50,9 +50,14 @@ func ReadFile(dir, name string) ([]byte, error) {
 }
 
 // Try checks whether the service could start after a change, and changes nothing. It returns the configuration after the
-// change, as Stage does. Errors are config.Errors, Obstacles, or those of agent.Check.
+// change, as Stage does. Errors are config.Errors, Obstacles, or those of agent.Check. The files may come from another gateway, so
+// the check has the permissions of the service's user.
 func (s *Service) Try(change Change) (config.Config, error) {
-	return Stage(s.Folder, change.Files, func(c config.Config, staged string) error {
+	// Root's $TMPDIR may be closed to that user.
+	return stage("/tmp", s.Folder, change.Files, func(c config.Config, staged string) error {
+		if err := s.share(staged); err != nil {
+			return err
+		}
 		_, errs := s.check(c, staged)
 		errs = slices.DeleteFunc(errs, func(err error) bool {
 			return errors.Is(err, errLowPort) || change.Ignores != nil && change.Ignores(err)
@@ -60,14 +65,49 @@ func (s *Service) Try(change Change) (config.Config, error) {
 		if len(errs) > 0 {
 			return Obstacles(errs)
 		}
-		return nil
+		return s.AsUser(func() error { return checkStaged(c, s.Folder, staged) })
 	})
 }
+
+// share lets the service's group read a new directory and its files.
+func (s *Service) share(dir string) error {
+	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		mode := fileMode
+		if entry.IsDir() {
+			mode = dirMode
+		}
+		return errors.Join(os.Lchown(path, 0, s.gid), os.Chmod(path, mode))
+	})
+}
+
+// Modes in the service's directory. All there belongs to root and the service's group.
+const fileMode, dirMode fs.FileMode = 0o640, 0o750
 
 // Stage returns the configuration that a folder would have with new files, and the error of agent.Check or else of try for it.
 // The new files are in the temporary folder staged while try runs. Their paths are not valid afterwards.
 func Stage(folder string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
-	staged, err := os.MkdirTemp("", "cistern-")
+	return stage("", folder, files, func(c config.Config, staged string) error {
+		if err := checkStaged(c, folder, staged); err != nil {
+			return err
+		}
+		return try(c, staged)
+	})
+}
+
+// checkStaged returns the error of agent.Check, with the paths that the files will have.
+func checkStaged(c config.Config, folder, staged string) error {
+	if _, err := agent.Check(c); err != nil {
+		return errors.New(strings.ReplaceAll(err.Error(), staged, folder))
+	}
+	return nil
+}
+
+// stage is Stage without agent.Check. The temporary directory is in parent, or with "" in the default place.
+func stage(parent, folder string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
+	staged, err := os.MkdirTemp(parent, "cistern-")
 	if err != nil {
 		return config.Config{}, err
 	}
@@ -84,9 +124,6 @@ func Stage(folder string, files map[string][]byte, try func(c config.Config, sta
 	c, err := config.LoadStaged(folder, staged)
 	if err != nil {
 		return c, err
-	}
-	if _, err := agent.Check(c); err != nil {
-		return c, errors.New(strings.ReplaceAll(err.Error(), staged, folder))
 	}
 	return c, try(c, staged)
 }
@@ -111,7 +148,7 @@ const BackupFolder = "/var/backups/cistern"
 
 func (s *Service) keptPath(name string) string { return s.Path(BackupFolder + "/" + name + ".json") }
 
-// Install checks a change with Try, and writes its files. They belong to the service's user, with mode 0600. If the configuration
+// Install checks a change with Try, and writes its files. They belong to root, and the service's group can read them. If the configuration
 // has a port below 1024, the service gets the right to open it. After an error nothing has changed. Install needs root, and does
 // not restart the service. The replaced files are kept for Undo, in the place of those of an earlier change with this name.
 func (s *Service) Install(change Change) error {
@@ -132,7 +169,7 @@ func (s *Service) Install(change Change) error {
 			return fmt.Errorf("%s: %w", s.Folder, err)
 		}
 		before.Files = append(before.Files, old)
-		f := keptFile{name, true, change.Files[name], 0o600, s.uid, s.gid}
+		f := keptFile{name, true, change.Files[name], fileMode, 0, s.gid}
 		if files = append(files, f); name == config.MainFile {
 			files[len(files)-1].Mode = 0o644 // as in the package; it has no secrets
 		}
@@ -140,7 +177,7 @@ func (s *Service) Install(change Change) error {
 	if err := s.Keep(change.Name, before); err != nil {
 		return err
 	}
-	err = writeFiles(folder, files)
+	err = s.writeFiles(folder, files)
 	if err == nil && before.LowPorts {
 		err = s.allowLowPorts(true)
 	}
@@ -186,7 +223,7 @@ func (s *Service) Undo(name string) error {
 		return err
 	}
 	defer folder.Close()
-	err = writeFiles(folder, before.Files)
+	err = s.writeFiles(folder, before.Files)
 	if err == nil && before.LowPorts {
 		err = s.allowLowPorts(false)
 	}
@@ -214,11 +251,14 @@ func readKept(folder *os.Root, name string) (keptFile, error) {
 
 // writeFiles writes or deletes files. The configuration is written after the files that it names, and before files are deleted.
 // So the service can start after a power cut.
-func writeFiles(folder *os.Root, files []keptFile) error {
+func (s *Service) writeFiles(folder *os.Root, files []keptFile) error {
 	rank := func(f keptFile) int {
 		return slices.Index([]bool{f.Exists && f.Name != config.MainFile, f.Exists, true}, true)
 	}
 	for _, f := range slices.SortedStableFunc(slices.Values(files), func(a, b keptFile) int { return rank(a) - rank(b) }) {
+		if f.UID != 0 { // kept from a time when the service's user owned the files
+			f.UID, f.GID, f.Mode = 0, s.gid, fileMode
+		}
 		if err := f.write(folder); err != nil {
 			return fmt.Errorf("%s: %w", folder.Name(), err)
 		}
@@ -260,5 +300,5 @@ func makeFolders(root *os.Root, dir string, uid, gid int) error {
 	if err := makeFolders(root, filepath.Dir(dir), uid, gid); err != nil {
 		return err
 	}
-	return errors.Join(root.Mkdir(dir, 0o750), root.Lchown(dir, uid, gid))
+	return errors.Join(root.Mkdir(dir, dirMode), root.Lchown(dir, uid, gid), root.Chmod(dir, dirMode)) // despite root's umask
 }

@@ -18,7 +18,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
-	"cistern/agent/owner"
+	"cistern/gossip/sys"
 )
 
 // imported names the parts of a configuration that come from a Mosquitto.
@@ -68,7 +68,7 @@ func (s *Service) merge(file string, accept ...string) (*merger, error) {
 func (m *merger) addRenewalStep(originals map[string]string) {
 	var commands []string
 	for _, name := range slices.Sorted(maps.Keys(originals)) {
-		commands = append(commands, fmt.Sprintf("`install -o %s -m 600 %s %s`", owner.Name(m.s.uid), originals[name], filepath.Join(m.s.Folder, name)))
+		commands = append(commands, fmt.Sprintf("`install -g %s -m 640 %s %s`", sys.GroupName(m.s.gid), originals[name], filepath.Join(m.s.Folder, name)))
 	}
 	if len(commands) > 0 {
 		m.steps = append(m.steps, "The gateway has copies of the certificates. Whatever renews them, such as a deploy hook of certbot, "+

@@ -47,8 +47,8 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 	c, _ := s.Load()
-	_ = os.Remove(filepath.Join(c.Gateway.Data, agent.SeedFile))
-	leavePorts(&c)
+	_ = s.removeData(filepath.Join(c.Gateway.Data, agent.SeedFile))
+	s.leavePorts(&c)
 	fate := "They are sent when it runs with an uplink; `cistern export` writes them to files."
 	if s.HasSystemd() && (kept.WasRunning || !restoresAll) {
 		if err := s.Restart(ctx, 0); err != nil && !errors.Is(err, ErrWaiting) {
@@ -113,5 +113,5 @@ func (s *Service) restoreFiles(r *Report, restoresAll bool, beside []byte) error
 	}
 	defer folder.Close()
 	r.done("The Mosquitto's listeners and bridges are removed from %s. The rest stays.", s.ConfigFile())
-	return errors.Join(writeFiles(folder, []keptFile{{config.MainFile, true, beside, 0o644, s.uid, s.gid}}), s.Forget(takeoverFiles))
+	return errors.Join(s.writeFiles(folder, []keptFile{{config.MainFile, true, beside, 0o644, 0, s.gid}}), s.Forget(takeoverFiles))
 }

@@ -15,6 +15,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/listen"
+	"cistern/agent/owner"
 	"cistern/agent/process"
 	"cistern/agent/status"
 	"cistern/agent/update"
@@ -40,7 +41,7 @@ type Service struct {
 	root     string // "/", except in tests
 	unit     unit
 	uid, gid int
-	groups   []uint32
+	groups   []int
 
 	hasSystemd bool // it has answered
 }
@@ -51,7 +52,8 @@ func Find() (*Service, error) {
 	s := &Service{root: cmp.Or(os.Getenv(update.RootEnv), "/")}
 	s.Folder = s.Path(config.PackageFolder)
 	var err error
-	if s.unit, err = readUnit(s.root, Unit); err != nil {
+	// Only root may be able to read a drop-in.
+	if s.unit, err = owner.AsRoot(func() (unit, error) { return readUnit(s.root, Unit) }); err != nil {
 		return nil, err
 	}
 	if _, err := os.Stat(s.Folder); len(s.unit) == 0 || err != nil {
@@ -64,6 +66,9 @@ func Find() (*Service, error) {
 	}
 	s.uid, _ = strconv.Atoi(u.Uid)
 	s.gid, _ = strconv.Atoi(u.Gid)
+	if g, err := user.LookupGroup(s.unit.last("Group")); err == nil {
+		s.gid, _ = strconv.Atoi(g.Gid)
+	}
 	ids, _ := u.GroupIds()
 	for _, name := range s.unit["SupplementaryGroups"] {
 		if g, err := user.LookupGroup(name); err == nil {
@@ -71,10 +76,23 @@ func Find() (*Service, error) {
 		}
 	}
 	for _, id := range ids {
-		n, _ := strconv.ParseUint(id, 10, 32)
-		s.groups = append(s.groups, uint32(n))
+		if gid, err := strconv.Atoi(id); err == nil {
+			s.groups = append(s.groups, gid)
+		}
 	}
 	return s, nil
+}
+
+// Owner returns the service's user, with the groups that the unit gives it.
+func (s *Service) Owner() *owner.User { return &owner.User{UID: s.uid, GID: s.gid, Groups: s.groups} }
+
+// AsUser calls f with the permissions of the service's user, if root runs this process: see owner.User.Do. Every use of the data
+// directory has to be in such a call.
+func (s *Service) AsUser(f func() error) error { return s.Owner().Do(f) }
+
+// removeData removes a file from the data directory, if it is there.
+func (s *Service) removeData(path string) error {
+	return s.AsUser(func() error { return os.RemoveAll(path) })
 }
 
 // Path returns the path of a file of the system, such as /etc/mosquitto. It differs only in tests.
@@ -109,7 +127,7 @@ func (s *Service) HasSystemd() bool {
 
 // Systemctl runs systemctl, and returns its output. Without a running systemd only enable, disable and is-enabled work.
 func (s *Service) Systemctl(args ...string) (string, error) {
-	out, err := exec.Command("systemctl", args...).CombinedOutput()
+	out, err := owner.AsRoot(exec.Command("systemctl", args...).CombinedOutput)
 	text := strings.TrimSpace(string(out))
 	if err != nil {
 		return text, fmt.Errorf("systemctl %s: %s", strings.Join(args, " "), cmp.Or(text, err.Error()))
@@ -134,8 +152,8 @@ func (s *Service) setEnabled(unit string, isEnabled bool) error {
 	return nil
 }
 
-// Has reports whether a path leads into the service's folder. The service's user can change the configuration and plant links, so
-// root writes to a path from there only if it does.
+// Has reports whether a path leads into the service's folder. Root writes to a path from the configuration only if it does,
+// since `cistern site join` takes that from another gateway.
 func (s *Service) Has(path string) bool {
 	path, _ = filepath.Abs(path)
 	return isBelow(resolve(path), resolve(s.Folder))
@@ -187,7 +205,7 @@ func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 		return err
 	}
 	if c, _ := s.Load(); c.Gateway.Data != "" && exists(filepath.Join(c.Gateway.Data, listen.TakenFile)) {
-		leavePorts(&c) // forgets the address: this start is an operator's, also if it is the first of this boot
+		s.leavePorts(&c) // forgets the address: this start is an operator's, also if it is the first of this boot
 	}
 	if _, err := s.Systemctl("start", "--no-block", Unit); err != nil {
 		return err
@@ -196,8 +214,9 @@ func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 }
 
 // leavePorts makes the gateway leave its ports to other programs, until it has started once.
-func leavePorts(c *config.Config) {
-	_ = atomicfile.WriteBytes(filepath.Join(c.Gateway.Data, listen.TakenFile), nil) // without a data folder it does so anyway
+func (s *Service) leavePorts(c *config.Config) {
+	// Without a data directory it does so anyway.
+	_ = s.AsUser(func() error { return atomicfile.WriteBytes(filepath.Join(c.Gateway.Data, listen.TakenFile), nil) })
 }
 
 // Stop stops the service, and clears a failure of it. It needs systemd.
@@ -233,7 +252,7 @@ func (s *Service) await(ctx context.Context, patience time.Duration) error {
 	}
 }
 
-// StartByHand returns the command that starts the gateway without systemd.
+// StartByHand returns the command that starts the gateway without systemd. It changes to the service's user itself.
 func (s *Service) StartByHand() string {
-	return fmt.Sprintf("sudo -u %s cistern run --config %s", s.User, s.ConfigFile())
+	return "sudo cistern run --config " + s.ConfigFile()
 }

@@ -17,10 +17,12 @@ import (
 	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
+	"cistern/agent/owner"
 	"cistern/agent/update"
 	"cistern/bridge/certs/certstest"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/porttest"
+	"cistern/gossip/sys"
 )
 
 // computer is a root folder with the package, and without a running systemd. The service runs as the user "nobody".
@@ -41,11 +43,15 @@ func newComputer(t *testing.T) *computer {
 	t.Cleanup(func() { os.RemoveAll(root) })
 	t.Setenv(update.RootEnv, root)
 	t.Setenv("PATH", c.Path("bin")+":"+os.Getenv("PATH"))
+	for _, assignment := range os.Environ() { // restores them after UseEnvironment
+		name, value, _ := strings.Cut(assignment, "=")
+		t.Setenv(name, value)
+	}
 	c.put("bin/systemctl", "#!/bin/sh\n", 0o755)
 	c.put("lib/systemd/system/"+Unit, "[Service]\nUser=nobody\nStateDirectory=cistern\nProtectSystem=strict\nProtectHome=yes\nPrivateUsers=yes\n", 0o644)
 	c.put("etc/cistern/cistern.toml", noListener, 0o644)
 	c.find()
-	c.must(os.Chown(c.Folder, c.uid, c.gid), c.setEnabled(Unit, true))
+	c.must(os.Chown(c.Folder, 0, c.gid), os.Chmod(c.Folder, dirMode), c.setEnabled(Unit, true))
 	return c
 }
 
@@ -134,7 +140,7 @@ func TestInstallAndUndo(t *testing.T) {
 	}
 	c.must(c.Install(Change{Name: "x", Files: map[string][]byte{config.MainFile: c.text(good), "rules/acl": []byte("#")}}))
 	c.find()
-	if err := c.FindObstacle(); err != nil || c.files()["rules/acl"] != fmt.Sprint(c.uid, " 600 #") {
+	if err := c.FindObstacle(); err != nil || c.files()["rules/acl"] != "0 640 #" {
 		t.Errorf("got %v, and the files %q", err, c.files())
 	}
 	if c.must(c.Undo("x")); !maps.Equal(c.files(), before) {
@@ -261,7 +267,7 @@ func TestTakeoverChangesNothingUntilAllDifferencesAreAccepted(t *testing.T) {
 	}
 	r, err := c.ReplaceMosquitto(t.Context(), o)
 	c.must(err)
-	if steps, want := strings.Join(r.Steps, "\n"), "-m 600 "+key+" "+filepath.Join(c.Folder, "gateway.key"); !strings.Contains(steps, want) {
+	if steps, want := strings.Join(r.Steps, "\n"), "-m 640 "+key+" "+filepath.Join(c.Folder, "gateway.key"); !strings.Contains(steps, want) {
 		t.Errorf("the steps lack %q:\n%s", want, steps)
 	}
 }
@@ -296,7 +302,7 @@ func TestTakeoverWithoutSystemd(t *testing.T) {
 	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Start the gateway") || !maps.Equal(c.files(), installed) {
 		t.Errorf("the second time: got the steps\n%s", got)
 	}
-	if err := c.FindObstacle(); err != nil || !c.may("-r", c.Path("var/lib/cistern/"+agent.SeedFile)) {
+	if err := c.FindObstacle(); err != nil || c.AsUser(func() error { return sys.CheckRead(c.Path("var/lib/cistern/" + agent.SeedFile)) }) != nil {
 		t.Errorf("got %v, or no retained messages for the service", err)
 	}
 	if got := steps(c.RestoreMosquitto(t.Context())); !strings.HasPrefix(got, "Start the Mosquitto") || !maps.Equal(c.files(), before) {
@@ -332,5 +338,26 @@ func TestTakeoverWithIdleSystemctl(t *testing.T) {
 	_, err = c.RestoreMosquitto(t.Context())
 	if c.must(err); !mosquitto.IsEnabled(c.root) {
 		t.Error("the Mosquitto is not enabled again")
+	}
+}
+
+func TestUseEnvironment(t *testing.T) {
+	c := newComputer(t)
+	t.Setenv("OF_ROOT", "secret")
+	want := map[string]string{"OF_ROOT": "", "A": "one two", "B": `"3"`, "C": "a$b\\n", "D": "x\ny", "E": "long line", "F": "", "PATH": os.Getenv("PATH")}
+	for name := range want {
+		t.Setenv(name, os.Getenv(name))
+	}
+	c.put(dropInFolder+"/x.conf", `Environment="A=one two" B="\"3\"" C=unit PATH=/x`+"\nEnvironmentFile=-/missing\nEnvironmentFile=/etc/env\n", 0o644)
+	c.put("etc/env", `C="a\$b\n"`+"\nD='x\ny'\n E = long \\\nline \n#F=comment\n", 0o600)
+	c.find()
+	c.must(c.UseEnvironment())
+	for name, value := range want {
+		if got := os.Getenv(name); got != value {
+			t.Errorf("%s: got %q, want %q", name, got, value)
+		}
+	}
+	if c.must(os.Chown(c.Path("etc/env"), c.uid, 0)); !errors.Is(c.UseEnvironment(), owner.ErrNotRootOnly) {
+		t.Error("root takes variables from a file of the service")
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,7 +18,6 @@ import (
 	"cistern/agent/listen"
 	"cistern/agent/mosquitto"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/atomicfile"
 	"cistern/gossip/human"
 )
 
@@ -366,13 +364,11 @@ func (t *takeover) writeSeed() error {
 		return t.s.Keep(takeoverState, t.record)
 	}
 	data := t.config.Gateway.Data
-	if !exists(data) {
-		if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(data), 0o755), atomicfile.MkdirAll(data, 0o750), os.Lchown(data, t.s.uid, t.s.gid)); err != nil {
-			return err
-		}
+	if err := t.s.Owner().MakeDir(data); err != nil {
+		return err
 	}
 	if t.change != nil {
-		t.undo = append(t.undo, func() error { return os.RemoveAll(t.seedPath()) })
+		t.undo = append(t.undo, func() error { return t.s.removeData(t.seedPath()) })
 	}
 	t.seed.Replaces, t.record.IsSeeded = t.record.Replaces, true
 	for _, m := range t.database.Retained {
@@ -380,7 +376,7 @@ func (t *takeover) writeSeed() error {
 	}
 	slices.Sort(t.record.Topics)
 	t.record.Topics = slices.Compact(t.record.Topics)
-	if err := t.seed.Write(data); err != nil {
+	if err := t.s.AsUser(func() error { return t.seed.Write(data) }); err != nil {
 		return err
 	}
 	t.done("The gateway has got %s for subscribers. These are not sent to the centre.", human.Plural(len(t.database.Retained), "retained message"))

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -52,7 +53,7 @@ func (u unit) add(text string) {
 	for line := range strings.Lines(strings.ReplaceAll(text, "\\\n", " ")) {
 		key, value, isSetting := strings.Cut(line, "=")
 		key = strings.TrimSpace(key)
-		switch words := strings.Fields(strings.ReplaceAll(value, `"`, "")); {
+		switch words := splitWords(value); {
 		case !isSetting || strings.IndexAny(key, "#;") == 0:
 		case len(words) == 0:
 			delete(u, key)
@@ -60,6 +61,23 @@ func (u unit) add(text string) {
 			u[key] = append(u[key], words...)
 		}
 	}
+}
+
+// unitWord is a word of a setting, which may have quoted parts: see systemd.syntax(7).
+var (
+	unitWord   = regexp.MustCompile(`(?:"(?:[^"\\]|\\.)*"|'[^']*'|\S)+`)
+	unitQuotes = regexp.MustCompile(`"((?:[^"\\]|\\.)*)"|'([^']*)'`)
+	unitEscape = strings.NewReplacer(`\\`, `\`, `\"`, `"`, `\n`, "\n", `\t`, "\t", `\s`, " ", "%%", "%")
+)
+
+// splitWords returns the words of a value, without their quotes.
+func splitWords(value string) (words []string) {
+	for _, word := range unitWord.FindAllString(value, -1) {
+		if word = unitEscape.Replace(unitQuotes.ReplaceAllString(word, "$1$2")); word != "" {
+			words = append(words, word)
+		}
+	}
+	return words
 }
 
 // last returns the value of a setting that has one word, or "".
