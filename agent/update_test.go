@@ -37,7 +37,9 @@ func TestUpdateWarnings(t *testing.T) {
 	path := filepath.Join(dir, "p.deb")
 	updatetest.WritePackage(t, path, "1.1", "arm64")
 	keysErr := update.WriteKeys(dir)
-	signature, signErr := update.Sign(path, filepath.Join(dir, update.PrivateFile))
+	signer, err := update.ReadSigner(filepath.Join(dir, update.PrivateFile))
+	await.NoError(t, err)
+	signature, signErr := signer.Sign(path, update.Namespace)
 	content, readErr := os.ReadFile(path)
 	if err := errors.Join(keysErr, signErr, readErr); err != nil {
 		t.Fatal(err)
@@ -66,7 +68,7 @@ func TestUpdateWarnings(t *testing.T) {
 		}, "the warnings %q", want)
 	}
 	for _, attempt := range []struct{ why, want string }{{"no network", "UPDATE_ROLLED_BACK version 1.1: no network"}, {"", ""}} {
-		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature, ""), status.InstallUpdate.Send(t.Context(), c, status.InstallOrder{Version: "1.1"})); err != nil {
+		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature), status.InstallUpdate.Send(t.Context(), c, status.InstallOrder{Version: "1.1"})); err != nil {
 			t.Fatal(err)
 		}
 		awaitWarnings("UPDATE_ON_TRIAL version 1.1")

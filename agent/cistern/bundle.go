@@ -16,6 +16,7 @@ import (
 	"cistern/agent"
 	"cistern/agent/bundle"
 	"cistern/agent/config"
+	"cistern/agent/owner"
 	"cistern/agent/status"
 	"cistern/segstore"
 )
@@ -56,7 +57,8 @@ func newBundle() *cobra.Command {
 			}
 			folder := "cistern-" + fileName(name) + "-" + time.Now().UTC().Format("20060102-150405")
 			path := cmp.Or(out, folder+".tar.gz")
-			file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+			// O_EXCL follows no link.
+			file, err := owner.AsRoot(func() (*os.File, error) { return os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600) })
 			if errors.Is(err, fs.ErrPermission) {
 				return withHint(err, "name a file in a folder of yours with --out")
 			}
@@ -65,7 +67,7 @@ func newBundle() *cobra.Command {
 			}
 			results, err := bundle.Write(c.Context(), file, folder, parts)
 			if err = errors.Join(err, file.Close()); err != nil {
-				os.Remove(path)
+				_ = rootFS{}.Remove(path)
 				return err
 			}
 			return showBundle(c, path, results)
@@ -187,12 +189,16 @@ func stoppedParts(gateway *gatewayFlags, reason error, progress func(percent int
 	}
 	c, configErr := gateway.loadExisting()
 	c.Gateway.Data = cmp.Or(gateway.data, c.Gateway.Data)
+	if errors.As(configErr, new(dataError)) {
+		c.Gateway.Data = os.DevNull // the parts that need the directory fail
+	}
 	name = agent.Name(&c.Gateway)
 	if errors.Is(reason, context.DeadlineExceeded) {
 		reason = errors.New("the gateway runs, but does not answer")
 	}
 	add("status.json", "state of the gateway", bundlePartTimeout, func(io.Writer) error { return reason })
 	common := agent.BundleParts(&c, fullVersion())
+	common["kernel.txt"] = func(w io.Writer) error { return asRoot(func() error { return bundle.Kernel(w) }) }
 	for _, p := range commonParts {
 		add(p.name, p.content, bundlePartTimeout, common[p.name])
 	}

@@ -97,7 +97,7 @@ func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) err
 	if !onlyOne {
 		recordsErr = checkData(c, conf.Gateway.Data, true)
 	}
-	return cmp.Or(recordsErr, checkUpstream(c, gateway.config, conf))
+	return cmp.Or(recordsErr, checkUpstream(c, conf))
 }
 
 // checkData checks the records in a data directory. withConfig is set if a configuration names it: then it may be missing, or in use.

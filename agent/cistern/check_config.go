@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"strings"
 
 	"cistern/agent"
@@ -20,6 +21,11 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewh
 		name += " with " + overlay
 	}
 	warnings, err := agent.Check(conf)
+	if errors.Is(err, fs.ErrPermission) && !elsewhere { // checkStart knows the fix
+		if _, errs := checkStart(file, conf); len(errs) > 0 {
+			return startError(name, errs)
+		}
+	}
 	if err != nil {
 		return usageError("", "%s: %w", name, err)
 	}

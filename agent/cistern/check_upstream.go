@@ -20,17 +20,9 @@ import (
 // upstreamTimeout limits the check of the upstream. Connections and requests have their own, shorter timeouts.
 const upstreamTimeout = time.Minute
 
-// checkUpstream tries the upstream of a configuration, if it has one, and prints the result. file is the configuration's.
-func checkUpstream(c *cobra.Command, file string, conf config.Config) error {
-	s := serviceOf(file)
-	if s == nil {
-		return tryUpstream(c, conf)
-	}
-	// The service can write its configuration. With the rights of root, it could have any file sent to a server as a password.
-	return s.AsUser(func() error { return tryUpstream(c, conf) })
-}
-
-func tryUpstream(c *cobra.Command, conf config.Config) error {
+// checkUpstream tries the upstream of a configuration, if it has one, and prints the result. conf must come from gatewayFlags.load:
+// with root's permissions, the site config could have any file sent to a server as a password.
+func checkUpstream(c *cobra.Command, conf config.Config) error {
 	conf, err := settings.Read(conf) // the site's config may set the uplink
 	if err != nil {
 		return fmt.Errorf("with the site's config: %w", err)

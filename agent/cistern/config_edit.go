@@ -69,7 +69,7 @@ func editText(c *cobra.Command, path, text string) (string, error) {
 	}
 	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
 	e := exec.CommandContext(c.Context(), "sh", "-c", editor+` "$0"`, path) // the variable may have arguments
-	e.Stdin, e.Stdout, e.Stderr = c.InOrStdin(), c.OutOrStdout(), c.ErrOrStderr()
+	e.Stdin, e.Stdout, e.Stderr = c.InOrStdin(), unwrap(c.OutOrStdout()), unwrap(c.ErrOrStderr())
 	if err := e.Run(); err != nil {
 		return "", fmt.Errorf("the editor %s failed, and nothing was changed: %w", editor, err)
 	}

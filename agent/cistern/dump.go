@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/owner"
 	"cistern/agent/status"
 	"cistern/agent/tail"
 	"cistern/gossip/human"
@@ -88,6 +89,9 @@ func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, er
 	dir := ""
 	if len(args) > 0 {
 		dir = args[0]
+		if err := owner.Find(dir).EnterDir(dir); err != nil {
+			return nil, "", err
+		}
 	} else {
 		c, err := f.loadExisting()
 		if err != nil {
@@ -110,6 +114,11 @@ func (d *dumper) run(gateway *gatewayFlags, args []string) error {
 	if file != "" && *gateway != (gatewayFlags{}) {
 		return errNamedTwice(file)
 	}
+	if filepath.Ext(file) != "" {
+		if err := enterOwnerOf(file); err != nil {
+			return err
+		}
+	}
 	switch filepath.Ext(file) {
 	case batchSuffix, exportedSuffix:
 		return d.printBatchFile(file)
@@ -123,6 +132,18 @@ func (d *dumper) run(gateway *gatewayFlags, args []string) error {
 		return err
 	}
 	return d.printSegments(n, dir)
+}
+
+// enterOwnerOf gives up root's permissions if another user controls a file. Dump also reads the other files of its data directory.
+func enterOwnerOf(file string) error {
+	if info, err := os.Stat(file); err == nil && info.IsDir() {
+		return nil // see openStore
+	}
+	dir := filepath.Dir(file)
+	if filepath.Base(dir) == "segments" {
+		return owner.Find(filepath.Dir(dir)).EnterDir(filepath.Dir(dir))
+	}
+	return owner.FindService(file).EnterDir(dir)
 }
 
 // printSegments lists the segments and packed files of a store.

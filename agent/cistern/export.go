@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent"
+	"cistern/agent/owner"
 	"cistern/agent/status"
 	"cistern/bridge/export"
 	"cistern/gossip/human"
@@ -60,11 +61,19 @@ func newExport() *cobra.Command {
 			if err := f.check(); err != nil {
 				return err
 			}
+			outUser := owner.FindService(f.out)
 			source, done, err := f.source(c)
 			if err != nil {
 				return err
 			}
-			if err = f.run(c, source); err == nil && f.query.Move {
+			var disk vfs.FS = rootFS{}
+			if outUser != nil {
+				disk, err = vfs.OS, outUser.Enter()
+			}
+			if err == nil {
+				err = f.run(c, source, disk)
+			}
+			if err == nil && f.query.Move {
 				err = f.listOtherDrainers(c, source)
 			}
 			return errors.Join(err, done())
@@ -129,8 +138,8 @@ func (f *exportFlags) source(c *cobra.Command) (export.Source, func() error, err
 	return stopped, stopped.Close, nil
 }
 
-func (f *exportFlags) run(c *cobra.Command, from export.Source) error {
-	o := export.Options{Dir: f.out, Producer: "cistern " + fullVersion(), Query: f.query, Progress: byteMeter(c, "exported"), FS: vfs.OS}
+func (f *exportFlags) run(c *cobra.Command, from export.Source, disk vfs.FS) error {
+	o := export.Options{Dir: f.out, Producer: "cistern " + fullVersion(), Query: f.query, Progress: byteMeter(c, "exported"), FS: disk}
 	m, err := export.Export(c.Context(), from, o)
 	switch {
 	case errors.Is(err, export.ErrOccupied):

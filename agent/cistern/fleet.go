@@ -219,7 +219,7 @@ func (f *fleetCommand) show(w io.Writer, v *fleet.View, screen bool) error {
 	var b strings.Builder
 	showFleet(&b, newColors(w), v, f.wide)
 	if screen {
-		height, width := screenSize(w.(*os.File))
+		height, width := screenSize(unwrap(w).(*os.File))
 		return redraw(w, firstLines(b.String(), height, width))
 	}
 	_, err := io.WriteString(w, b.String())

@@ -6,12 +6,15 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
 	"cistern/agent/operator"
+	"cistern/agent/owner"
+	"cistern/agent/service"
 	"cistern/agent/status"
 	"cistern/gossip/port"
 	"cistern/gossip/sitekey"
@@ -29,11 +32,66 @@ func (f *gatewayFlags) addFlags(c *cobra.Command) {
 	takeString(c, "data", &f.data)
 }
 
-// load reads the configuration that the flags name. The flag --data overrides the file's data
-// folder.
+// load is read for a command that uses the gateway's data directory. If root runs the command, it has only the permissions of the
+// gateway's user from here on, also if load returns an error: see package owner. So open the administrator's files before, or with
+// owner.AsRoot.
 func (f *gatewayFlags) load() (config.Config, error) {
+	c, err := f.read()
+	user := gatewayUser(f.config, f.data, &c)
+	var envErr error
+	if s := serviceAs(user); s != nil && os.Geteuid() == 0 { // its site config counts, whichever file names the directory
+		envErr = s.UseEnvironment()
+	}
+	if enterErr := errors.Join(envErr, user.EnterDir(cmp.Or(f.data, c.Gateway.Data))); enterErr != nil {
+		return config.Config{}, dataError{enterErr}
+	}
+	return c, err
+}
+
+// serviceAs returns the package's service if it runs as a user, or else nil. u may be nil.
+func serviceAs(u *owner.User) *service.Service {
+	if u == nil {
+		return nil
+	}
+	if s, err := service.Find(); err == nil && s.Owner().UID == u.UID {
+		return s
+	}
+	return nil
+}
+
+// dataError is an error of load after which the data directory must not be used at all.
+type dataError struct{ error }
+
+// gatewayUser returns the user as whom root uses a gateway's files, or nil. file has the configuration c; data is the flag --data.
+// A user who can change the configuration goes first, since that user chooses the data directory.
+func gatewayUser(file, data string, c *config.Config) *owner.User {
+	if s := serviceOf(file); s != nil && data == "" {
+		return s.Owner()
+	}
+	if file != "" {
+		if u := owner.FindService(file); u != nil {
+			return u
+		}
+	}
+	if dir := cmp.Or(data, c.Gateway.Data); dir != "" {
+		return owner.Find(dir)
+	}
+	return nil
+}
+
+// read reads the configuration that the flags name. The flag --data overrides the file's data directory. The caller must not use
+// that directory, except through a status.Client: see load.
+func (f *gatewayFlags) read() (config.Config, error) {
 	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
 		f.config = config.MainFile
+		if err := checkNotPlanted(f.config); err != nil {
+			return config.Config{}, err
+		}
+	}
+	if s := serviceOf(f.config); s != nil && os.Geteuid() == 0 {
+		if err := s.UseEnvironment(); err != nil {
+			return config.Config{}, err
+		}
 	}
 	c, err := config.Load(f.config, cmp.Or(f.overlay, config.DefaultOverlay(f.config)))
 	if err == nil && f.data != "" {
@@ -42,12 +100,27 @@ func (f *gatewayFlags) load() (config.Config, error) {
 	return c, err
 }
 
+// checkNotPlanted returns an error if root is about to read a configuration that nobody has named, and that the package's service
+// may have written: after `cd /var/lib/cistern`, for example.
+func checkNotPlanted(file string) error {
+	if serviceAs(owner.FindService(file)) == nil || serviceOf(file) != nil {
+		return nil
+	}
+	return usageError("run the command in another directory", "the service's user can write ./%s, so root does not trust it", file)
+}
+
 // packagedConfig is the configuration of the installed package.
 var packagedConfig = config.PackageFolder + "/" + config.MainFile
 
 // loadExisting loads the configuration for commands that need an existing gateway. Without flags, and
 // without a gateway in this folder, it loads packagedConfig.
 func (f *gatewayFlags) loadExisting() (config.Config, error) {
+	f.chooseExisting()
+	return f.load()
+}
+
+// chooseExisting sets f.config to packagedConfig, unless the flags or the current directory name another gateway.
+func (f *gatewayFlags) chooseExisting() {
 	if f.config == "" && f.data == "" {
 		_, configErr := os.Stat(config.MainFile)
 		_, dataErr := os.Stat(config.Default().Gateway.Data)
@@ -57,12 +130,12 @@ func (f *gatewayFlags) loadExisting() (config.Config, error) {
 			f.config = packagedConfig
 		}
 	}
-	return f.load()
 }
 
 // findSocket returns the path of the gateway's status socket.
 func (f *gatewayFlags) findSocket() (string, error) {
-	c, err := f.loadExisting()
+	f.chooseExisting()
+	c, err := f.read()
 	if err == nil {
 		return c.SocketPath()
 	}
@@ -87,6 +160,11 @@ const (
 	gatewayEnv = "CISTERN_GATEWAY"  // for --gateway
 	keyFileEnv = "CISTERN_KEY_FILE" // for --key-file
 )
+
+// besideSiteKey returns the path of a file in the directory of --key-file, where an operator keeps the files of a site.
+func (r *remote) besideSiteKey(name string) string {
+	return filepath.Join(filepath.Dir(cmp.Or(r.keyFile, os.Getenv(keyFileEnv))), name)
+}
 
 // addClientFlags adds the flags of commands that need a running gateway.
 func (f *gatewayFlags) addClientFlags(c *cobra.Command) {
@@ -135,7 +213,7 @@ func (f *gatewayFlags) remoteClient() (*status.Client, error) {
 func (f *gatewayFlags) dialer() (*port.Dialer, error) {
 	file := f.remote.keyFile
 	if file == "" && f.config != "" {
-		c, err := f.load()
+		c, err := f.read()
 		if err != nil {
 			return nil, err
 		}

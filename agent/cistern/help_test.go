@@ -17,25 +17,18 @@ import (
 // mention matches a command line in a message or a help text: between quotes, or after a prompt. It ends before a pipe or the like.
 var mention = regexp.MustCompile(`(?m)(?:\x60|(?:^|[\w.:] )"|\$ |sudo )cistern ([a-z][^\x60"|&<>#;%\\\n]*)`)
 
-// conffile may have the former name of a command, which prints the new one. After any change of this file, an upgrade stops with
-// a question from dpkg on each gateway where the file was edited.
-const conffile = "cross/deb/package/cistern.toml"
-
 // Every command that the program's texts, the package's files or the guides name exists, and has the flags that they name.
 func TestMentionedCommandsExist(t *testing.T) {
 	root, mentions := newRoot(), 0
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 	check := func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() || strings.HasSuffix(path, "_test.go") || !slices.Contains([]string{".go", ".md", ".toml", ".service", ""}, filepath.Ext(path)) {
+		if err != nil || d.IsDir() || strings.HasSuffix(path, "_test.go") || !slices.Contains([]string{".go", ".md", ".toml", ".service", ".path", ".conf", ".yaml", ""}, filepath.Ext(path)) {
 			return err
 		}
 		text, err := os.ReadFile(path)
 		for _, m := range mention.FindAllSubmatch(text, -1) {
 			mentions++
-			if strings.HasSuffix(filepath.ToSlash(path), conffile) && renamed[string(m[1])] != "" {
-				continue
-			}
 			if problem := checkMention(root, strings.Fields(string(m[1]))); problem != "" {
 				t.Errorf("%s: `cistern %s`: %s", path, m[1], problem)
 			}

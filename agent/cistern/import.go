@@ -1,12 +1,14 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/owner"
 	"cistern/bridge/export"
 	"cistern/gossip/human"
 )
@@ -42,12 +44,12 @@ func newImport() *cobra.Command {
 		Long:  importHelp,
 		Args:  arguments(1, 1, "one DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
-			m, err := readExport(args[0], force)
-			if err != nil {
+			client, clientErr := gateway.client()
+			if err := owner.FindService(args[0]).EnterDir(args[0]); err != nil { // the import saves its progress there
 				return err
 			}
-			client, err := gateway.client()
-			if err != nil {
+			m, err := readExport(args[0], force)
+			if err = cmp.Or(err, clientErr); err != nil {
 				return err
 			}
 			if _, err := client.Status(c.Context()); err != nil {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -15,6 +16,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/mosquitto"
 	"cistern/agent/service"
+	"cistern/gossip/atomicfile"
 	"cistern/gossip/sys"
 )
 
@@ -139,7 +141,17 @@ func withService(change func(*service.Service) error) error {
 	if os.Geteuid() != 0 {
 		return withHint(errors.New("only root can change the service"), "run the same command with sudo")
 	}
-	folder, err := os.Open(s.Folder)
+	if err := s.UseEnvironment(); err != nil {
+		return err
+	}
+	// Not s.Folder: the service can open that, and could hold the lock forever.
+	if err := atomicfile.MkdirAll(filepath.Dir(s.Path(service.BackupFolder)), 0o755); err != nil {
+		return err
+	}
+	if err := atomicfile.MkdirAll(s.Path(service.BackupFolder), 0o700); err != nil {
+		return err
+	}
+	folder, err := os.Open(s.Path(service.BackupFolder))
 	if err != nil {
 		return err
 	}

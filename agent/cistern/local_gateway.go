@@ -16,20 +16,22 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/owner"
 	"cistern/agent/service"
 	"cistern/agent/site"
 	"cistern/agent/status"
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/quorum"
-	"cistern/gossip/sys"
 )
 
 // localGateway is the gateway on this machine, whose files site init --install and site join change.
 type localGateway struct {
-	service *service.Service // nil if the gateway is not the package's
-	file    string           // its cistern.toml, which need not exist
-	before  config.Config    // may be incomplete
-	running *status.Document // nil if it does not run
+	service  *service.Service // nil if the gateway is not the package's
+	file     string           // its cistern.toml, which need not exist
+	before   config.Config    // may be incomplete
+	running  *status.Document // nil if it does not run
+	name     string           // before the change
+	storedID string           // see storedSiteID
 }
 
 // findLocalGateway returns the gateway of the flag --config. Without the flag it returns the package's, or else that in
@@ -51,6 +53,11 @@ func findLocalGateway(ctx context.Context, file string) (*localGateway, error) {
 	if g.service != nil && os.Geteuid() != 0 {
 		return nil, withHint(fmt.Errorf("only root can change %s", s.Folder), "run the command with sudo")
 	}
+	if g.service != nil {
+		if err := s.UseEnvironment(); err != nil {
+			return nil, err
+		}
+	}
 	if _, err := os.Stat(g.file); err == nil {
 		g.before, _ = config.Load(g.file, config.DefaultOverlay(g.file)) // install checks the new files
 	} else {
@@ -59,10 +66,25 @@ func findLocalGateway(ctx context.Context, file string) (*localGateway, error) {
 			g.before.Gateway.Data = g.path(g.before.Gateway.Data)
 		}
 	}
+	if err := g.inData(&g.before, func() error {
+		g.name, g.storedID = agent.Name(&g.before.Gateway), storedSiteID(&g.before)
+		return nil
+	}); err != nil {
+		return nil, err
+	}
 	if socket, err := g.before.SocketPath(); err == nil && g.before.Gateway.Data != "" {
 		g.running, _ = status.NewClient(socket).Status(ctx)
 	}
 	return g, nil
+}
+
+// inData calls f, which uses the data directory of c, with the permissions of the gateway's user.
+func (g *localGateway) inData(c *config.Config, f func() error) error {
+	defer owner.Restore()()
+	if err := gatewayUser(g.file, "", c).EnterDir(c.Gateway.Data); err != nil {
+		return err
+	}
+	return f()
 }
 
 func (g *localGateway) path(name string) string { return filepath.Join(filepath.Dir(g.file), name) }
@@ -78,7 +100,7 @@ func (g *localGateway) siteID() string {
 	if g.running != nil && g.running.Site != nil {
 		return g.running.Site.ID
 	}
-	return storedSiteID(&g.before)
+	return g.storedID
 }
 
 // storedSiteID returns the id of the site in the data folder of a stopped gateway, or "".
@@ -109,10 +131,14 @@ func (g *localGateway) install(name string, files map[string][]byte, memory site
 	if c, err = config.Load(g.file, config.DefaultOverlay(g.file)); err != nil {
 		return c, err
 	}
-	if err := makeDataFolder(c.Gateway.Data, filepath.Dir(g.file)); err != nil {
+	user := gatewayUser(g.file, "", &c)
+	if user == nil {
+		user = owner.Find(filepath.Dir(g.file))
+	}
+	if err := user.MakeDir(c.Gateway.Data); err != nil {
 		return c, err
 	}
-	return c, memory.Save(&c)
+	return c, g.inData(&c, func() error { return memory.Save(&c) })
 }
 
 // formerSuffix ends the name of a file that installInFolder has replaced.
@@ -122,10 +148,12 @@ const formerSuffix = ".former"
 func (g *localGateway) installInFolder(files map[string][]byte) error {
 	folder, _ := filepath.Abs(filepath.Dir(g.file))
 	_, err := service.Stage(folder, files, func(c config.Config, _ string) error {
-		if _, errs := agent.CheckStart(c); len(errs) > 0 {
-			return startError(g.file, errs)
-		}
-		return nil
+		return g.inData(&c, func() error {
+			if _, errs := agent.CheckStart(c); len(errs) > 0 {
+				return startError(g.file, errs)
+			}
+			return nil
+		})
 	})
 	if err != nil {
 		return err
@@ -141,22 +169,6 @@ func (g *localGateway) installInFolder(files map[string][]byte) error {
 		}
 	}
 	return err
-}
-
-// makeDataFolder makes a missing data folder. If root runs this, it gets the owner of the folder like.
-func makeDataFolder(data, like string) error {
-	if _, err := os.Lstat(data); err == nil {
-		return nil
-	}
-	info, err := os.Stat(like)
-	if err == nil {
-		err = atomicfile.MkdirAll(data, 0o750)
-	}
-	if err != nil || os.Geteuid() != 0 {
-		return err
-	}
-	owner, _ := sys.StatOf(info)
-	return os.Lchown(data, owner.UID, owner.GID)
 }
 
 // printConsequences prints the fate of the records and sessions of a gateway that was on its own.
@@ -208,7 +220,9 @@ func (g *localGateway) restart(c *cobra.Command, conf *config.Config, change, th
 // keeps it: on its own again it would lack its retained messages, and a new site's key would be gone.
 func (g *localGateway) undo(ctx context.Context, conf *config.Config, change string, cause error) error {
 	err := g.service.Stop() // it locks the quorum's file
-	if !g.before.IsSite() && storedSiteID(conf) != "" {
+	id := ""
+	err = errors.Join(err, g.inData(conf, func() error { id = storedSiteID(conf); return nil }))
+	if !g.before.IsSite() && id != "" {
 		_ = g.service.Restart(ctx, sitePatience) // most likely fails with cause again
 		return withHint(cause, "it is a member of the site already, so it keeps the new files: see `sudo cistern status`")
 	}

@@ -63,7 +63,7 @@ func (f *operatorFlag) find() (path string, isNamed bool) {
 // load returns the operator's key, or nil if this user has none.
 func (f *operatorFlag) load() (*operator.Key, error) {
 	path, isNamed := f.find()
-	k, err := operator.Load(path)
+	k, err := asRootAt(operator.Load, path)
 	switch {
 	case err == nil:
 		return k, nil

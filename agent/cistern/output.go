@@ -26,7 +26,7 @@ type colors struct{ enabled bool }
 
 // newColors enables colours if w is a terminal, and NO_COLOR is not set.
 func newColors(w io.Writer) colors {
-	f, isFile := w.(*os.File)
+	f, isFile := unwrap(w).(*os.File)
 	if !isFile || os.Getenv("NO_COLOR") != "" || os.Getenv("TERM") == "dumb" {
 		return colors{}
 	}

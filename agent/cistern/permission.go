@@ -8,17 +8,20 @@ import (
 	"path/filepath"
 
 	"cistern/agent/owner"
+	"cistern/gossip/sys"
 )
 
 // permissionHint returns a hint for an error about a file or a socket to which access was denied.
 func permissionHint(err error) string {
-	switch path, owner := deniedOwner(err); owner {
-	case "":
+	switch path, name := deniedOwner(err); {
+	case name == "":
 		return ""
-	case "you":
+	case owner.IsRoot():
+		return "root uses a gateway's files with the permissions of its user, " + owner.Name(os.Geteuid()) + ": see `ls -ld " + sys.ShellQuote(path) + "`"
+	case name == "you":
 		return path + " belongs to you, but its mode denies access: see `ls -ld " + path + "`"
 	default:
-		return path + " belongs to " + owner + ": run the same command with sudo"
+		return path + " belongs to " + name + ": run the same command with sudo"
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"io"
 	"strings"
 
+	"cistern/agent/owner"
+
 	"github.com/spf13/cobra"
 )
 
@@ -49,6 +51,11 @@ func execute(ctx context.Context, args []string, s stdio) int {
 	if old := strings.Join(args[:min(2, len(args))], " "); renamed[old] != "" {
 		return printError(s.err, usageError("", "`%s` is now %s", old, renamed[old]))
 	}
+	defer owner.Restore()()
+	out, errOut := newSafeWriter(s.out), newSafeWriter(s.err)
+	defer out.flush()
+	defer errOut.flush()
+	s.out, s.err = out, errOut
 	root := newRoot()
 	root.SetArgs(args)
 	root.SetIn(s.in)

@@ -16,6 +16,7 @@ import (
 	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/hangup"
+	"cistern/agent/owner"
 	"cistern/agent/process"
 	"cistern/agent/settings"
 	"cistern/segstore"
@@ -36,6 +37,9 @@ name or zone, are then in a second file. Its keys override those of the first.
 It is gateway.toml beside cistern.toml, or the file that --overlay names:
 
     $ cistern run --config cistern.toml --overlay hall-1.toml
+
+Started by root with the package's configuration, or with a data directory of
+another user, the gateway runs as that user.
 
 Signals:
 
@@ -68,6 +72,9 @@ func newRun() *cobra.Command {
 		if err != nil {
 			return err
 		}
+		if err := becomeGatewayUser(gateway, &conf); err != nil {
+			return err
+		}
 		if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before the settings, which are in that folder
 			return err
 		}
@@ -91,6 +98,18 @@ func newRun() *cobra.Command {
 	})
 }
 
+// becomeGatewayUser gives up root for good, if gatewayFlags.load has found another user for the gateway.
+func becomeGatewayUser(gateway *gatewayFlags, c *config.Config) error {
+	if s := serviceOf(gateway.config); s != nil && owner.IsRoot() { // otherwise systemd creates the directory
+		owner.Leave()
+		user := gatewayUser(gateway.config, gateway.data, c)
+		if err := errors.Join(user.MakeDir(c.Gateway.Data), user.Enter()); err != nil {
+			return err
+		}
+	}
+	return owner.Commit()
+}
+
 // explainStart adds a hint to the error of a gateway that can't start.
 func explainStart(err error, gateway *gatewayFlags) error {
 	if errors.Is(err, agent.ErrInUse) {
@@ -102,8 +121,8 @@ func explainStart(err error, gateway *gatewayFlags) error {
 	if process.InContainer() && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
 		return withHint(err, fmt.Sprintf("the data folder needs a volume that user %d can write to, such as `-v cistern:/data`; with --config, set data = \"/data\" in [gateway]", os.Getuid()))
 	}
-	if path, owner := deniedOwner(err); errors.Is(err, fs.ErrPermission) && owner != "" && owner != "you" {
-		return withHint(err, path+" belongs to "+owner+": name a folder of yours with --data, or run the gateway as "+owner)
+	if path, name := deniedOwner(err); errors.Is(err, fs.ErrPermission) && name != "" && name != "you" {
+		return withHint(err, path+" belongs to "+name+": name a folder of yours with --data, or run the gateway as "+name)
 	}
 	return err
 }

@@ -29,7 +29,7 @@ func serviceOf(file string) *service.Service {
 // explainService replaces the error of a command that can't reach the package's gateway by one with the reason and the next step.
 // It returns other errors unchanged.
 func (f *gatewayFlags) explainService(err error) error {
-	isDenied := errors.Is(err, fs.ErrPermission) && os.Geteuid() != 0
+	isDenied := errors.Is(err, fs.ErrPermission) && os.Getuid() != 0
 	if !isDenied && !errors.Is(err, status.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
 		return err
 	}

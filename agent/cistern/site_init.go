@@ -91,7 +91,7 @@ const siteInitNext = `
 It lets a gateway read the site's records, so keep it secret. Save the
 configuration as cistern.toml. Copy both files to each gateway, and run there:
 
-    sudo install -o cistern -m 600 %[3]s cistern.toml /etc/cistern/
+    sudo install -g cistern -m 640 %[3]s cistern.toml /etc/cistern/
     rm %[3]s cistern.toml
     sudo systemctl restart --no-block cistern
 
@@ -232,7 +232,7 @@ func (i *siteInit) installHere(c *cobra.Command) error {
 	if client == nil {
 		return err
 	}
-	return printInvitation(c, client, inviteValid)
+	return printInvitation(c, client, inviteValid, files[update.PublicFile])
 }
 
 // makeFiles returns the files for the gateway's folder, and the paths of the operator's keys that are on this machine.
@@ -270,8 +270,8 @@ type setting struct {
 func (i *siteInit) findUpdateKeys(g *localGateway) (public []byte, private string, err error) {
 	path := i.updatePub
 	if path == "" {
-		if public = g.read(update.PublicFile); public != nil {
-			return public, "", nil
+		if public, err = readUpdateKeys(g.path(update.PublicFile)); public != nil || err != nil {
+			return public, "", err
 		}
 		operatorPath, _ := i.key.find()
 		dir := filepath.Dir(operatorPath)

@@ -29,6 +29,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/gossip/retry"
 	"cistern/gossip/sitekey"
+	"cistern/gossip/sys"
 	"cistern/gossip/textfile"
 )
 
@@ -37,11 +38,12 @@ of that site prints the code.
 
     $ sudo cistern site join 10.0.0.11/4kq0z8m1w7c2x9d5t3hrb6vnfy0ae8gs
 
-Join fetches that gateway's cistern.toml, the files that it names, and
-update.pub. It checks them, installs them in /etc/cistern, restarts the gateway,
-and waits until it is in sync. Keys of a single gateway, such as its name, are
-not copied; those of this one are kept, in gateway.toml. On a member of the same
-site, join refreshes the files.
+Join fetches that gateway's cistern.toml, the files that it names, and the
+update.pub that the code was made for. It checks them, installs them in
+/etc/cistern, restarts the gateway, and waits until it is in sync. Keys of a
+single gateway, such as its name, are not copied; those of this one are kept, in
+gateway.toml. On a member of the same site, join refreshes the files. It never
+replaces update.pub.
 
 A gateway that has the name of a dead one takes its place. The name is the host
 name, or that of --name.
@@ -88,6 +90,8 @@ type joining struct {
 	offer *invite.Offer
 	host  status.Member // the inviting gateway
 	own   string        // the address from which this machine reaches it
+
+	updateKeys []byte // for a new update.pub; nil for none
 }
 
 // fetch gets the offer, and checks that this gateway may join its site.
@@ -112,6 +116,25 @@ func (j *joining) fetch(ctx context.Context, code invite.Code) (err error) {
 		return j.errOtherSite("this gateway was removed from its site")
 	case id != "" && id != j.offer.SiteID:
 		return j.errOtherSite(fmt.Sprintf("this gateway belongs to another site (%s, id %s)", j.before.Gateway.Site, id))
+	}
+	return j.chooseUpdateKeys(code)
+}
+
+// chooseUpdateKeys sets j.updateKeys. These keys install packages as root, so the inviting gateway's word does not count.
+func (j *joining) chooseUpdateKeys(code invite.Code) (err error) {
+	path := j.path(update.PublicFile)
+	if own := j.read(update.PublicFile); own != nil {
+		if offered := j.offer.UnverifiedUpdateKeys; offered != nil && !bytes.Equal(own, offered) {
+			writeLine(j.out, "%s has another %s. This gateway keeps its own. To take that one, delete %s, and join again.", j.host.Name, update.PublicFile, path)
+		}
+		return nil
+	}
+	install := "`sudo install -m 644 " + update.PublicFile + " " + sys.ShellQuote(path) + "`"
+	if j.updateKeys, err = code.UpdateKeys(j.offer); err != nil {
+		return withHint(fmt.Errorf("%w; nothing was changed", err), "check the end of the code. If it is right, compare the two files. To join with your own: "+install+", and this command again")
+	}
+	if j.updateKeys == nil && j.offer.UnverifiedUpdateKeys != nil {
+		writeLine(j.out, "Warning: the code was made without %s, so this gateway accepts no updates. To change that, copy yours here, and run %s.", update.PublicFile, install)
 	}
 	return nil
 }
@@ -147,8 +170,13 @@ func (j *joining) join(c *cobra.Command, name string) error {
 	} else if hadFile {
 		writeLine(j.out, "Replaced files are kept as *%s.", formerSuffix)
 	}
-	printSiteAddress(j.out, &conf)
-	printUnnamed(j.out, &conf, name, j.own)
+	if err := j.inData(&conf, func() error {
+		printSiteAddress(j.out, &conf)
+		printUnnamed(j.out, &conf, name, j.own)
+		return nil
+	}); err != nil {
+		return err
+	}
 	j.printConsequences(j.out, &conf)
 	client, err := j.restart(c, &conf, "site-join", "`cistern site` shows it in the site")
 	if client == nil {
@@ -160,7 +188,7 @@ func (j *joining) join(c *cobra.Command, name string) error {
 // chooseName returns the gateway's name, and writes it into the overlay if it is a new one. flag is the value of --name. If a
 // gateway that runs has the host name already, as with several "raspberrypi", the end of this one's address is added.
 func (j *joining) chooseName(flag string, files map[string][]byte) (name string, err error) {
-	present := agent.Name(&j.before.Gateway)
+	present := j.name
 	isTaken := func(name string) bool {
 		return slices.ContainsFunc(j.offer.Members, func(m status.Member) bool {
 			isThis := j.running != nil && j.running.Site != nil && j.running.Site.Self() != nil && j.running.Site.Self().Address == m.Address
@@ -302,10 +330,11 @@ func (j *joining) makeFiles() (files map[string][]byte, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("the %s of %s: %w", config.MainFile, j.host.Name, err)
 	}
-	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, update.PublicFile: j.offer.UpdateKeys} // reserves the names
-	if own := j.read(update.PublicFile); own != nil && j.offer.UpdateKeys != nil && !bytes.Equal(own, j.offer.UpdateKeys) {
-		files[update.PublicFile] = nil // its key installs packages as root, which a gateway of the site must not be able to
-		writeLine(j.out, "%s has another %s. This gateway keeps its own. To take that one, delete %s, and join again.", j.host.Name, update.PublicFile, j.path(update.PublicFile))
+	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, update.PublicFile: j.updateKeys} // reserves the names
+	if j.service != nil {
+		for _, file := range j.service.EnvironmentFiles() { // root's processes get their variables
+			files[strings.TrimPrefix(file, j.service.Folder+"/")] = nil
+		}
 	}
 	for _, written := range slices.Sorted(maps.Keys(j.offer.Files)) {
 		name, isSame := j.nameFor(written, files)

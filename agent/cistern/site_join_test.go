@@ -124,9 +124,17 @@ func TestInitAndJoin(t *testing.T) {
 	b.run("b", join+"\nstdout ': acl.$'")
 	own := b.content("update.pub")
 	a.unpack("-- update.pub --\nof a thief\n")
+	d := newMember(t, "d")
+	d.addPorts()
+	unpinned := regexp.MustCompile(`-\w{24}`).ReplaceAllString(join, "")
+	d.run("d", "! "+join+"\nstderr 'is not the one that the code was made for'\n"+unpinned+"\nstdout '^Warning: the code was made without update.pub'")
+	if _, err := os.Stat(filepath.Join(d.dir, "update.pub")); err == nil {
+		t.Error("a new gateway has taken the inviting gateway's update.pub")
+	}
 	if b.run("b", join+"\nstdout '^a has another update.pub'"); b.content("update.pub") != own {
 		t.Error("the inviting gateway has replaced update.pub")
 	}
+	a.unpack("-- update.pub --\n" + own)
 
 	for range 2 {
 		c := newMember(t, "c")

@@ -12,7 +12,7 @@ const watchInterval = time.Second
 
 // onTerminal reports whether w is a terminal that can move its cursor.
 func onTerminal(w io.Writer) bool {
-	f, isFile := w.(*os.File)
+	f, isFile := unwrap(w).(*os.File)
 	return isFile && os.Getenv("TERM") != "dumb" && isTerminal(f)
 }
 

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -23,6 +25,7 @@ its site. Without FILE it shows the version, and the result of the last update.
 A gateway only accepts packages that are signed with your key for updates: see
 "cistern update keygen". The signature is FILE.sig from "cistern update sign".
 Without that file, the command signs with update.key beside the site's key.
+An older version needs --downgrade, and always that key.
 
 Each gateway runs the new version on trial. The version stays when the gateway
 has accepted devices, with all of its replicas in sync, for 30 seconds. If that
@@ -101,16 +104,12 @@ func (f *updateFlags) run(c *cobra.Command, args []string) error {
 // installerCommands returns the commands for the package's installer. It calls "verify" of its own version, and "ready" of the
 // version on trial. So "ready" must never change.
 func installerCommands() []*cobra.Command {
-	verify := &cobra.Command{Use: "verify FILE", Hidden: true, Args: arguments(1, 1, "one FILE"), RunE: func(_ *cobra.Command, args []string) error {
-		keys, err := update.ReadPublicKeys(config.PackageFolder + "/" + update.PublicFile)
-		if err != nil {
-			return err
-		}
+	verify := &cobra.Command{Use: "verify FILE", Hidden: true, Args: arguments(1, 1, "one FILE"), RunE: func(c *cobra.Command, args []string) error {
 		signature, err := update.ReadSignature(args[0])
 		if err != nil {
 			return err
 		}
-		return keys.Verify(args[0], signature)
+		return update.System(cmp.Or(os.Getenv(update.RootEnv), "/")).Verify(c.Context(), args[0], signature)
 	}}
 	ready := gatewayCommand(&cobra.Command{Use: "ready", Hidden: true}, func(c *cobra.Command, client *status.Client, _ []string) error {
 		s, err := status.GetUpdateState.Send(c.Context(), client)
@@ -128,8 +127,11 @@ const updateKeygenHelp = `Keygen makes the key for updates in a folder; the defa
 
 update.key signs packages. A package can do all that root can, so keep this file
 secret, and never on a gateway. update.pub belongs into /etc/cistern on each
-gateway. It may have several keys, one on each line. A folder from "cistern card
-new" has both files, and its cards get update.pub.
+gateway, owned by root. A folder from "cistern card new" has both files, and its
+cards get update.pub.
+
+These are an SSH private key and an "allowed signers" file, which may have
+several keys: see ssh-keygen(1).
 `
 
 func newUpdateKeygen() *cobra.Command {
@@ -142,7 +144,7 @@ func newUpdateKeygen() *cobra.Command {
 			if err := update.WriteKeys(append(args, ".")[0]); err != nil {
 				return err
 			}
-			return writeLine(c.OutOrStdout(), "%s signs updates: keep it secret, and keep a copy. Copy %s to %s on each gateway.",
+			return writeLine(c.OutOrStdout(), "%s signs updates: keep it secret, and keep a copy. On each gateway, run `sudo install -m 644 %s %s/`.",
 				update.PrivateFile, update.PublicFile, config.PackageFolder)
 		},
 	}
@@ -152,6 +154,10 @@ const updateSignHelp = `Sign writes the signature of a package beside it, as FIL
 has both files can install the package without the key for updates.
 
     $ cistern update sign cistern_1.3_arm64.deb --update-key plant-7/update.key
+
+This does the same, also with a passphrase or a hardware key:
+
+    $ ssh-keygen -Y sign -n cistern-update -f update.key cistern_1.3_arm64.deb
 `
 
 func newUpdateSign() *cobra.Command {
@@ -166,12 +172,16 @@ func newUpdateSign() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			signature, err := update.Sign(args[0], key)
+			signer, err := update.ReadSigner(key)
 			if err != nil {
 				return withHint(err, "--update-key names the key; `cistern update keygen` makes one")
 			}
+			signature, err := signer.Sign(args[0], update.Namespace)
+			if err != nil {
+				return err
+			}
 			path := args[0] + update.SignatureSuffix
-			if err := atomicfile.WriteBytes(path, []byte(signature+"\n")); err != nil {
+			if err := atomicfile.WriteBytes(path, []byte(signature)); err != nil {
 				return err
 			}
 			return writeLine(c.OutOrStdout(), "%s signs version %s for %s", path, p.Version, p.Architecture)

@@ -47,7 +47,7 @@ func (u *updater) apply(ctx context.Context, s *status.UpdateState) error {
 		return nil
 	}
 	meter := &upload{progress: u.progress, name: u.name, size: u.file.size}
-	err := u.file.send(ctx, u.client, meter)
+	err := u.file.send(ctx, u.client, s.Package, meter)
 	meter.end()
 	if err != nil {
 		return withHint(fmt.Errorf("%s: %w", u.name, err), "the gateway continues with version "+printable(s.Version))

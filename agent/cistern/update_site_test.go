@@ -127,7 +127,7 @@ func (f *fakePackage) State(context.Context) (*status.UpdateState, error) {
 	return new(f.state), nil
 }
 
-func (f *fakePackage) Receive(_ context.Context, file io.Reader, _, _ string) error {
+func (f *fakePackage) Receive(_ context.Context, file io.Reader, _ string) error {
 	_, err := io.Copy(io.Discard, file)
 	if f.onReceive != nil {
 		f.onReceive()

@@ -128,7 +128,7 @@ func checkWidth(t *testing.T, text string) {
 	t.Helper()
 	for line := range strings.Lines(text) {
 		line = strings.TrimRight(line, "\n")
-		isCommand := strings.HasPrefix(line, "    $ ") || len(unbreakable.FindAllString(line, -1)) == 1
+		isCommand := strings.HasPrefix(line, "    $ ") || strings.HasPrefix(line, "    sudo cistern ") || len(unbreakable.FindAllString(line, -1)) == 1
 		if n := utf8.RuneCountInString(line); n > screenWidth && !isCommand {
 			t.Errorf("got a line of %d columns, want at most %d: %s\nin\n%s", n, screenWidth, line, text)
 		}

@@ -69,3 +69,28 @@ func TestInvitation(t *testing.T) {
 		t.Errorf("closed port: got %v, want ErrUnreachable", err)
 	}
 }
+
+func TestCodeChoosesTheUpdateKeys(t *testing.T) {
+	own, forged := &Offer{UnverifiedUpdateKeys: []byte("own")}, &Offer{UnverifiedUpdateKeys: []byte("forged")}
+	fromHost := newCode("10.0.0.11:7611").Pin(forged.UnverifiedUpdateKeys)
+	code, err := Parse(fromHost.Pin(own.UnverifiedUpdateKeys).Text())
+	await.NoError(t, err)
+	if keys, err := code.UpdateKeys(own); string(keys) != "own" || err != nil {
+		t.Errorf("the pinned keys: got %q, %v", keys, err)
+	}
+	if keys, err := code.UpdateKeys(forged); keys != nil || !errors.Is(err, ErrOtherKeys) {
+		t.Errorf("other keys: got %q, %v, want %v", keys, err, ErrOtherKeys)
+	}
+	if keys, err := fromHost.Pin(nil).UpdateKeys(forged); keys != nil || err != nil {
+		t.Errorf("without a pin: got %q, %v, want none", keys, err)
+	}
+}
+
+// A person pastes the code into a command for root.
+func TestCodeIsOneWordForAShell(t *testing.T) {
+	for _, host := range []string{"a;id", "$(id)", "a b", "--config=x", "a\nid"} {
+		if _, err := Parse(newCode(host + ":7611").Text()); err == nil {
+			t.Errorf("the host %q is accepted", host)
+		}
+	}
+}

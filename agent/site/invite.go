@@ -34,7 +34,7 @@ func (s *Site) offer() (o *invite.Offer, err error) {
 	if o.Config, o.Files, err = c.Shared(); err != nil {
 		return nil, err
 	}
-	o.UpdateKeys, err = os.ReadFile(filepath.Join(c.Folder(), update.PublicFile))
+	o.UnverifiedUpdateKeys, err = os.ReadFile(filepath.Join(c.Folder(), update.PublicFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

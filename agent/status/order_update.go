@@ -69,7 +69,7 @@ func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), updateTimeout)
 	defer cancel()
 	q := r.URL.Query()
-	err := s.ReceiveUpdate(ctx, &updateBody{http.MaxBytesReader(w, r.Body, update.BytesMax), control}, q.Get("signature"), q.Get("downgrade"))
+	err := s.ReceiveUpdate(ctx, &updateBody{http.MaxBytesReader(w, r.Body, update.BytesMax), control}, q.Get("signature"))
 	done() // before the response, since the client may then send the next file at once
 	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout))
 	if err == nil {
@@ -100,8 +100,8 @@ func (u *updateBody) Read(b []byte) (int, error) {
 }
 
 // SendUpdate sends a package of size bytes, and returns when the gateway has verified it: see update.System.Receive.
-func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, signature, downgrade string) error {
-	q := url.Values{"signature": {signature}, "downgrade": {downgrade}}
+func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, signature string) error {
+	q := url.Values{"signature": {signature}}
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/update?"+q.Encode(), file)
 	if err != nil {
 		return err

@@ -29,14 +29,14 @@ func (u *fakeUpdates) State(context.Context) (*UpdateState, error) {
 	return &UpdateState{Package: update.Package{Version: "1.0"}, Missing: []string{"a partition"}}, nil
 }
 
-func (u *fakeUpdates) Receive(_ context.Context, file io.Reader, signature, downgrade string) error {
+func (u *fakeUpdates) Receive(_ context.Context, file io.Reader, signature string) error {
 	if signature != "good" {
 		return update.ErrSignature
 	}
 	u.receiving.Store(true)
 	defer u.receiving.Store(false)
 	n, err := io.Copy(io.Discard, file)
-	u.calls <- fmt.Sprintf("complete %t, downgrade %q, failed %t", n == packageBytes, downgrade, err != nil)
+	u.calls <- fmt.Sprintf("complete %t, failed %t", n == packageBytes, err != nil)
 	return err
 }
 
@@ -73,23 +73,23 @@ func TestUpdate(t *testing.T) {
 	if err != nil || s.Version != "1.0" || !slices.Equal(s.Missing, []string{"a partition"}) {
 		t.Fatalf("got %+v, %v; want version 1.0 and the missing partition", s, err)
 	}
-	await.NoError(t, errors.Join(c.SendUpdate(t.Context(), newPackage(), packageBytes, "good", "0.9+1"), InstallUpdate.Send(t.Context(), c, InstallOrder{Version: "0.9+1"})))
-	u.checkCall(t, `complete true, downgrade "0.9+1", failed false`)
+	await.NoError(t, errors.Join(c.SendUpdate(t.Context(), newPackage(), packageBytes, "good"), InstallUpdate.Send(t.Context(), c, InstallOrder{Version: "0.9+1"})))
+	u.checkCall(t, `complete true, failed false`)
 	u.checkCall(t, "install 0.9+1")
 }
 
 // The client gets the gateway's error even if the file is not sent completely.
 func TestRefusedUpdate(t *testing.T) {
 	c, _, r := startUpdates(t)
-	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "bad", ""); err == nil || !strings.Contains(err.Error(), update.ErrSignature.Error()) {
+	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "bad"); err == nil || !strings.Contains(err.Error(), update.ErrSignature.Error()) {
 		t.Errorf("wrong signature: got %v, want %v", err, update.ErrSignature)
 	}
 	unread := iotest.ErrReader(errors.New("the file must not be read"))
-	if err := c.SendUpdate(t.Context(), unread, update.BytesMax+1, "good", ""); err == nil || !strings.Contains(err.Error(), "the limit is 67108864") {
+	if err := c.SendUpdate(t.Context(), unread, update.BytesMax+1, "good"); err == nil || !strings.Contains(err.Error(), "the limit is 67108864") {
 		t.Errorf("file above the limit: got %v, want an error with the limit", err)
 	}
 	r.ReceiveUpdate = nil
-	if err := c.SendUpdate(t.Context(), unread, 1<<20, "good", ""); !errors.Is(err, update.ErrNoPackage) {
+	if err := c.SendUpdate(t.Context(), unread, 1<<20, "good"); !errors.Is(err, update.ErrNoPackage) {
 		t.Errorf("without a package: got %v, want ErrNoPackage", err)
 	}
 }
@@ -122,19 +122,19 @@ func TestUpdatesOneAtATime(t *testing.T) {
 	c, u, r := startUpdates(t)
 	rest, done := make(chan struct{}), make(chan error, 1)
 	go func() {
-		done <- c.SendUpdate(t.Context(), &slowReader{Reader: newPackage(), rest: rest, fail: errors.New("the stick is gone")}, packageBytes, "good", "")
+		done <- c.SendUpdate(t.Context(), &slowReader{Reader: newPackage(), rest: rest, fail: errors.New("the stick is gone")}, packageBytes, "good")
 	}()
 	await.True(t, u.receiving.Load, "the first to be received")
-	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "good", ""); err == nil || !strings.Contains(err.Error(), "another update is being received") {
+	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "good"); err == nil || !strings.Contains(err.Error(), "another update is being received") {
 		t.Errorf("second update: got %v, want a refusal", err)
 	}
 	close(rest)
 	if err := <-done; err == nil || !strings.Contains(err.Error(), "the stick is gone") {
 		t.Errorf("got %v, want the error of the file", err)
 	}
-	u.checkCall(t, `complete false, downgrade "", failed true`)
+	u.checkCall(t, `complete false, failed true`)
 	await.True(t, func() bool { return len(r.updates) == 0 }, "the end of the first update")
-	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "good", ""); err != nil {
+	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "good"); err != nil {
 		t.Errorf("update after the failed one: %v", err)
 	}
 }

@@ -70,7 +70,7 @@ type Server struct {
 	Gateway func(name string) (*Client, error)
 
 	// ReceiveUpdate is update.System.Receive, or nil if the gateway does not run from the Debian package.
-	ReceiveUpdate func(ctx context.Context, file io.Reader, signature, downgrade string) error
+	ReceiveUpdate func(ctx context.Context, file io.Reader, signature string) error
 
 	Transfer RecordTransfer // for exports and imports
 	Replay   ReplayFunc     // may be nil

@@ -22,6 +22,8 @@ import (
 type Package struct {
 	Version      string `json:"version"`      // in Debian's format
 	Architecture string `json:"architecture"` // armhf, arm64 or amd64
+	// Installation is only set by System.Installed. It differs on each gateway, and after each installation or rollback.
+	Installation string `json:"installation,omitempty"`
 }
 
 // Errors of ReadPackage.
@@ -50,7 +52,7 @@ func ReadPackage(file string) (Package, error) {
 	}
 	defer f.Close()
 	fields, err := readArchive(f)
-	p := Package{fields.Get("Version"), fields.Get("Architecture")}
+	p := Package{Version: fields.Get("Version"), Architecture: fields.Get("Architecture")}
 	switch {
 	case err != nil:
 		return Package{}, fmt.Errorf("%s: %w", file, err)

@@ -2,16 +2,20 @@ package update
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"strings"
 	"time"
 
+	"cistern/agent/owner"
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/retry"
 )
@@ -32,6 +36,8 @@ const (
 	orderPath    = "run/cistern/install"
 	attemptPath  = "var/lib/cistern-update/last"
 	dpkgPath     = "var/lib/dpkg"
+	fileListPath = dpkgPath + "/info/cistern.list" // dpkg writes it at each installation
+	machinePath  = "etc/machine-id"
 )
 
 // orderInterval is the interval at which Install checks whether the installer has begun.
@@ -67,7 +73,19 @@ func (s System) Installed(ctx context.Context) (p Package, err error) {
 	if err != nil {
 		return p, fmt.Errorf("`dpkg-query -W cistern` has failed: %w", err)
 	}
+	p.Installation = s.installation(p.Version)
 	return p, nil
+}
+
+// installation returns Package.Installation, or "" if dpkg has no record of it. It is made of files that only root can change.
+func (s System) installation(version string) string {
+	list, err := os.Stat(s.path(fileListPath))
+	if err != nil {
+		return ""
+	}
+	machine, _ := os.ReadFile(s.path(machinePath)) // tells copies of one image apart
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %d", machine, version, list.ModTime().UnixNano()))
+	return hex.EncodeToString(sum[:16])
 }
 
 // Last returns the last attempt. It is the zero value if there was none since the package was installed by hand.
@@ -84,14 +102,9 @@ func (s System) Last() (a Attempt) {
 	return a
 }
 
-// Receive stores a package for Install. It refuses unsigned packages, other architectures, and versions older than the
-// installed one. downgrade names an older version that is allowed. Calls must not overlap.
-func (s System) Receive(ctx context.Context, file io.Reader, signature, downgrade string) error {
-	keys, err := ReadPublicKeys(s.path(publicPath))
-	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("this gateway accepts no updates: copy %s to /%s on it; `cistern update keygen` makes that file", PublicFile, publicPath)
-	}
-	if err != nil {
+// Receive stores a package for Install, if Verify accepts it. Calls must not overlap.
+func (s System) Receive(ctx context.Context, file io.Reader, signature string) error {
+	if _, err := s.publicKeys(); err != nil { // before the upload, which may be slow
 		return err
 	}
 	// Not atomicfile.Write: it would block all other writes of the agent while the file arrives.
@@ -105,17 +118,38 @@ func (s System) Receive(ctx context.Context, file io.Reader, signature, downgrad
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	if err := keys.Verify(f.Name(), signature); err != nil {
+	if err := s.Verify(ctx, f.Name(), signature); err != nil {
 		return err
 	}
-	if err := s.checkFits(ctx, f.Name(), downgrade); err != nil {
-		return err
-	}
-	return errors.Join(os.Rename(f.Name(), received), atomicfile.WriteBytes(received+SignatureSuffix, []byte(signature+"\n")))
+	return errors.Join(os.Rename(f.Name(), received), atomicfile.WriteBytes(received+SignatureSuffix, []byte(signature)))
 }
 
-// checkFits returns an error if a package may not replace the installed one.
-func (s System) checkFits(ctx context.Context, file, downgrade string) error {
+func (s System) publicKeys() (PublicKeys, error) {
+	file := s.path(publicPath)
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("this gateway accepts no updates: run `sudo install -m 644 %s /%s/` on it; `cistern update keygen` makes that file",
+			PublicFile, path.Dir(publicPath))
+	}
+	if owner.IsRoot() {
+		if err := owner.CheckRootOnly(file); err != nil {
+			return nil, err
+		}
+	}
+	return ReadPublicKeys(file)
+}
+
+// Verify returns an error unless a package may replace the installed one: it is Cistern for this architecture, a key in PublicFile
+// has signed it, and it is not older, or else the signature is for a downgrade of this very installation. Errors include
+// ErrSignature, those of ReadPackage, and for root owner.ErrNotRootOnly.
+func (s System) Verify(ctx context.Context, file, signature string) error {
+	keys, err := s.publicKeys()
+	if err != nil {
+		return err
+	}
+	namespace, err := keys.Verify(file, signature)
+	if err != nil {
+		return err
+	}
 	next, err := ReadPackage(file)
 	if err != nil {
 		return err
@@ -124,10 +158,16 @@ func (s System) checkFits(ctx context.Context, file, downgrade string) error {
 	if err != nil {
 		return err
 	}
-	if next.Architecture != now.Architecture {
+	switch {
+	case next.Architecture != now.Architecture:
 		return fmt.Errorf("the package is for %s, and this gateway needs %s", next.Architecture, now.Architecture)
-	}
-	if downgrade != next.Version && exec.CommandContext(ctx, "dpkg", "--compare-versions", next.Version, "ge", now.Version).Run() != nil {
+	case now.Installation != "" && namespace == DowngradeNamespace(now.Installation):
+		return nil
+	case strings.HasPrefix(namespace, downgradePrefix):
+		return errors.New("the signature allows a downgrade of another gateway, or of an earlier installation: sign the package again")
+	case namespace != Namespace:
+		return fmt.Errorf("the signature has the namespace %.80q: sign the package with -n %s", namespace, Namespace)
+	case exec.CommandContext(ctx, "dpkg", "--compare-versions", next.Version, "ge", now.Version).Run() != nil:
 		return fmt.Errorf("version %s is older than %s, which runs, and may have faults that were corrected since: to install it, add --downgrade %[1]s",
 			next.Version, now.Version)
 	}

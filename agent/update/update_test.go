@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -13,6 +14,7 @@ import (
 	"testing"
 	"testing/iotest"
 
+	"cistern/agent/owner"
 	"cistern/agent/update"
 	"cistern/agent/update/updatetest"
 	"cistern/gossip/await"
@@ -29,11 +31,111 @@ func signed(t *testing.T, keys, version, architecture string) ([]byte, string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "p.deb")
 	updatetest.WritePackage(t, path, version, architecture)
-	signature, err := update.Sign(path, filepath.Join(keys, update.PrivateFile))
-	await.NoError(t, err)
 	content, err := os.ReadFile(path)
 	await.NoError(t, err)
-	return content, signature
+	return content, sign(t, keys, content, update.Namespace)
+}
+
+func sign(t *testing.T, keys string, content []byte, namespace string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "p.deb")
+	await.NoError(t, os.WriteFile(path, content, 0o600))
+	signer, err := update.ReadSigner(filepath.Join(keys, update.PrivateFile))
+	await.NoError(t, err)
+	signature, err := signer.Sign(path, namespace)
+	await.NoError(t, err)
+	return signature
+}
+
+// Keys and signatures of ssh-keygen work here, and ours work there.
+func TestOpenSSH(t *testing.T) {
+	if _, err := exec.LookPath("ssh-keygen"); err != nil {
+		t.Skip(err)
+	}
+	for _, kind := range []string{"ours", "ed25519", "ecdsa", "rsa"} {
+		dir := t.TempDir()
+		shell := func(script string) {
+			t.Helper()
+			c := exec.Command("sh", "-ec", script)
+			c.Dir = dir
+			if out, err := c.CombinedOutput(); err != nil {
+				t.Fatalf("%s: %s: %v\n%s", kind, script, err, out)
+			}
+		}
+		if kind == "ours" {
+			await.NoError(t, update.WriteKeys(dir))
+		} else {
+			shell(`ssh-keygen -q -N '' -f update.key -t ` + kind + `; echo "cistern namespaces=\"git,cistern-*\" $(cat update.key.pub)" >update.pub`)
+		}
+		await.NoError(t, os.WriteFile(filepath.Join(dir, "ours.sig"), []byte(sign(t, dir, []byte("package"), update.Namespace)), 0o600))
+		shell(`printf package >p; ssh-keygen -Y verify -f update.pub -I cistern -n cistern-update -s ours.sig <p
+			ssh-keygen -Y sign -n cistern-update -f update.key p`)
+		keys, err := update.ReadPublicKeys(filepath.Join(dir, update.PublicFile))
+		await.NoError(t, err)
+		signature, err := update.ReadSignature(filepath.Join(dir, "p"))
+		await.NoError(t, err)
+		if namespace, err := keys.Verify(filepath.Join(dir, "p"), signature); err != nil || namespace != update.Namespace {
+			t.Errorf("%s: got the namespace %q, %v", kind, namespace, err)
+		}
+		_, err = keys.Verify(filepath.Join(dir, "p"), sign(t, dir, []byte("package"), "file"))
+		if isRestricted := kind != "ours"; errors.Is(err, update.ErrSignature) != isRestricted {
+			t.Errorf("%s: another namespace: got %v, want an error: %t", kind, err, isRestricted)
+		}
+	}
+}
+
+func TestPublicKeysWithErrors(t *testing.T) {
+	line, err := os.ReadFile(filepath.Join(newKeys(t), update.PublicFile))
+	await.NoError(t, err)
+	key := strings.TrimPrefix(string(line), "cistern ")
+	for text, want := range map[string]string{
+		"# none\n":                            "f has no key",
+		"\n" + key:                            "f:2: not a name and an SSH public key",
+		"cistern-update-pub-1:AAAA":           "f:1: not a name and an SSH public key",
+		"me cert-authority " + key:            `f:1: the option "cert-authority" is not supported`,
+		`me valid-before="20200101" ` + key:   "is not supported",
+		`me namespaces="*,!cistern-*" ` + key: "is not supported",
+	} {
+		if _, err := update.ParsePublicKeys("f", []byte(text)); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%q: got %v, want %q", text, err, want)
+		}
+	}
+}
+
+// The signature for a downgrade is void once it was used, also when the gateway is back at the same version.
+func TestDowngradeCannotBeReplayed(t *testing.T) {
+	keys := newKeys(t)
+	s := updatetest.Start(t, "2.0", keys, func(string) string { return "" })
+	install := func(content []byte, signature, version string) {
+		t.Helper()
+		await.NoError(t, s.Receive(t.Context(), bytes.NewReader(content), signature))
+		await.NoError(t, s.Install(t.Context(), version))
+		await.True(t, func() bool { return s.Last().Result == update.Good }, "version %s", version)
+	}
+	now, err := s.Installed(t.Context())
+	await.NoError(t, err)
+	older, _ := signed(t, keys, "1.0", "arm64")
+	downgrade := sign(t, keys, older, update.DowngradeNamespace(now.Installation))
+	install(older, downgrade, "1.0")
+	newer, signature := signed(t, keys, "2.0", "arm64")
+	install(newer, signature, "2.0")
+	if err := s.Receive(t.Context(), bytes.NewReader(older), downgrade); !strings.Contains(fmt.Sprint(err), "an earlier installation") {
+		t.Errorf("got %v, want that the signature is void", err)
+	}
+}
+
+func TestRootTrustsOnlyItsOwnKeys(t *testing.T) {
+	if !owner.IsRoot() {
+		t.Skip("needs root")
+	}
+	for _, name := range []string{"etc/cistern", "etc/cistern/update.pub"} {
+		keys := newKeys(t)
+		s := updatetest.Start(t, "1.0", keys, func(string) string { return "" })
+		await.NoError(t, os.Chown(filepath.Join(string(s), name), 65534, 65534))
+		if err := s.Verify(t.Context(), "", ""); !errors.Is(err, owner.ErrNotRootOnly) {
+			t.Errorf("%s belongs to the service: got %v, want %v", name, err, owner.ErrNotRootOnly)
+		}
+	}
 }
 
 func TestKeysAreNotReplaced(t *testing.T) {
@@ -90,28 +192,30 @@ func TestReceiveRefuses(t *testing.T) {
 	_, stranger := signed(t, newKeys(t), "1.11", "arm64")
 	older, olderSignature := signed(t, keys, "1.9", "arm64")
 	armhf, armhfSignature := signed(t, keys, "1.11", "armhf")
+	other := bytes.Replace(good, []byte("Package: cistern"), []byte("Package: openssh"), 1)
 	for name, test := range map[string]struct {
-		file                       io.Reader
-		signature, downgrade, want string
+		file            io.Reader
+		signature, want string
 	}{
-		"changed":           {bytes.NewReader(changed), signature, "", update.ErrSignature.Error()},
-		"another key":       {bytes.NewReader(good), stranger, "", update.ErrSignature.Error()},
-		"no signature":      {bytes.NewReader(good), "", "", "not a signature"},
-		"interrupted":       {iotest.TimeoutReader(bytes.NewReader(good)), signature, "", "timeout"},
-		"older":             {bytes.NewReader(older), olderSignature, "", "add --downgrade 1.9"},
-		"another downgrade": {bytes.NewReader(older), olderSignature, "1.8", "add --downgrade 1.9"},
-		"armhf":             {bytes.NewReader(armhf), armhfSignature, "", "this gateway needs arm64"},
+		"changed":           {bytes.NewReader(changed), signature, update.ErrSignature.Error()},
+		"another key":       {bytes.NewReader(good), stranger, update.ErrSignature.Error()},
+		"no signature":      {bytes.NewReader(good), "", "not a signature"},
+		"interrupted":       {iotest.TimeoutReader(bytes.NewReader(good)), signature, "timeout"},
+		"older":             {bytes.NewReader(older), olderSignature, "add --downgrade 1.9"},
+		"another downgrade": {bytes.NewReader(older), sign(t, keys, older, update.DowngradeNamespace("")), "of another gateway"},
+		"another namespace": {bytes.NewReader(good), sign(t, keys, good, "file"), "-n cistern-update"},
+		"another package":   {bytes.NewReader(other), sign(t, keys, other, update.Namespace), "not cistern"},
+		"armhf":             {bytes.NewReader(armhf), armhfSignature, "this gateway needs arm64"},
 	} {
-		if err := s.Receive(t.Context(), test.file, test.signature, test.downgrade); err == nil || !strings.Contains(err.Error(), test.want) {
+		if err := s.Receive(t.Context(), test.file, test.signature); err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s: got %v, want %q", name, err, test.want)
 		}
 		if left, _ := os.ReadDir(filepath.Join(string(s), "run/cistern")); len(left) > 0 {
 			t.Errorf("%s: left behind: %v", name, left)
 		}
 	}
-	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(older), olderSignature, "1.9"))
 	await.NoError(t, os.Remove(filepath.Join(string(s), "etc/cistern/update.pub")))
-	if err := s.Receive(t.Context(), bytes.NewReader(good), signature, ""); err == nil || !strings.Contains(err.Error(), "copy update.pub to /etc/cistern/") {
+	if err := s.Receive(t.Context(), bytes.NewReader(good), signature); err == nil || !strings.Contains(err.Error(), "update.pub /etc/cistern/") {
 		t.Errorf("without a key: got %v, want the place for one", err)
 	}
 }
@@ -120,7 +224,7 @@ func TestInstall(t *testing.T) {
 	keys, verdict := newKeys(t), make(chan string)
 	s := updatetest.Start(t, "1.0", keys, func(string) string { return <-verdict })
 	file, signature := signed(t, keys, "1.1", "arm64")
-	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(file), signature, ""))
+	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(file), signature))
 	if err := s.Install(t.Context(), "1.2"); err == nil {
 		t.Error("Install takes the package of another version")
 	}

@@ -92,6 +92,7 @@ func (s *system) try(former string, trial func(string) string) string {
 
 func (s *system) install(version string) {
 	s.write("var/lib/dpkg/status", controlFile(version, "arm64")+"Status: install ok installed\n")
+	s.write("var/lib/dpkg/info/cistern.list", "")
 }
 
 func (s *system) write(name, text string) {
