@@ -26,8 +26,8 @@ func TestCard(t *testing.T) {
 	}
 	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; ls /run/imager-was-here; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
 		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+deskAddress)
-	c.checkOutput("cd /etc/cistern; stat -c '%U %a %n' site.key users gateway.toml update.pub; test ! -e update.key; test ! -e wifi.nmconnection",
-		"cistern 600 site.key\ncistern 600 users\n")
+	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml update.pub; test ! -e update.key; test ! -e wifi.nmconnection",
+		"root:cistern 640 site.key\nroot:cistern 640 users\n")
 
 	c.boot(true)
 	c.awaitReady()

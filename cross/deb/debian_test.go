@@ -67,7 +67,7 @@ func install(g *guest) {
 	g.checkOutput("cistern version", "cistern "+older)
 	g.checkOutput(status, "waiting  none")
 	g.checkOutput("stat -c '%U:%G %a %n' /etc/cistern /etc/cistern/cistern.toml /var/lib/cistern /var/lib/cistern/cistern.sock",
-		"cistern:cistern 750 /etc/cistern\n", "cistern:cistern 750 /var/lib/cistern\n", "cistern:cistern 600 /var/lib/cistern/cistern.sock\n")
+		"root:cistern 750 /etc/cistern\n", "cistern:cistern 750 /var/lib/cistern\n", "cistern:cistern 600 /var/lib/cistern/cistern.sock\n")
 }
 
 // checkRights checks that the service runs as its own user, with only CAP_NET_ADMIN, and with a filter for
@@ -94,7 +94,7 @@ func checkUnit(g *guest) {
 func configure(g *guest) {
 	password = strings.TrimSpace(g.run("cistern user add press-7 --generate --file " + etc + "/users 2>/dev/null"))
 	g.run("cistern site init --key-file " + etc + "/site.key")
-	g.checkOutput("stat -c '%U %a' "+etc+"/users "+etc+"/site.key", "cistern 600\ncistern 600\n")
+	g.checkOutput("stat -c '%U:%G %a' "+etc+"/users "+etc+"/site.key", "root:cistern 640\nroot:cistern 640\n")
 	g.run("cat >>" + etc + `/cistern.toml <<'END'
 [[mqtt.listener]]
 address = ":1883"

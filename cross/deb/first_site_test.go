@@ -40,7 +40,7 @@ type firstSite struct {
 var (
 	pageParts = regexp.MustCompile("(?s)```(toml)?\n(.*?)```|Pull the plug")
 	prompt    = regexp.MustCompile(`(?m)^(pi-\d|desk)\$ (.*)\n`)
-	joinCode  = regexp.MustCompile(`[0-9.]+/[0-9a-z]{32}`)
+	joinCode  = regexp.MustCompile(`[0-9.]+/[0-9a-z]{32}-[0-9a-z]{24}`)
 	// reads matches commands that change nothing. They are repeated until they have the output of the page.
 	reads  = regexp.MustCompile(`cistern (status|site)$|kcat `)
 	varies = regexp.MustCompile(`(led by pi-|term |process )\d+`)

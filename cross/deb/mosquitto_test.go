@@ -142,7 +142,7 @@ func checkWithServiceEyes(p plant) {
 		p.run(cure + "; cistern check; systemctl restart cistern")
 	}
 	p.checkOutput(`cp -p /root/cistern.toml /etc/cistern/; cd /etc/cistern; chown root:cistern users gw.key bridge-password; chmod 640 users gw.key bridge-password
-cd /; systemctl restart cistern; cistern check | grep -c 'read it' || true; chmod 600 /etc/cistern/users; chown cistern /etc/cistern/users`, "0\n")
+cd /; systemctl restart cistern; cistern check | grep -c 'read it' || true`, "0\n")
 	p.runFailing("echo wrong >>/etc/cistern/cistern.toml; systemctl restart cistern")
 	p.checkOutput("systemctl show -p ActiveState cistern", "activating") // it keeps trying
 	p.checkFailure("cistern status", "cistern.toml:")
@@ -180,9 +180,9 @@ systemd-run --unit=other --socket-property=ListenStream=1883 true`, etc))
 	p.checkOutput(portUser, `"cistern"`)
 }
 
-// refusePlantedLink lets the service's user point the password file to a file of root's.
+// refusePlantedLink points the password file to a file of another program.
 func refusePlantedLink(p plant) {
-	p.run("setpriv --reuid=cistern ln -sf /etc/mosquitto/passwd /etc/cistern/users")
+	p.run("ln -sf /etc/mosquitto/passwd /etc/cistern/users")
 	p.checkFailure("cd /; cistern user add thief --generate", "leads out of the service's folder")
 	p.run("rm /etc/cistern/users")
 }

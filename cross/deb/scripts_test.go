@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -52,6 +53,7 @@ func (r fakeRoot) run(script string, args ...string) string {
 	text, err := os.ReadFile(filepath.Join("package", script))
 	r.must(err)
 	paths := strings.NewReplacer("/var/", r.path("var")+"/", "/etc/cistern", r.path("etc/cistern"),
+		"root:cistern", "root:nogroup", "group cistern", "group nogroup", "chgrp cistern", "chgrp nogroup",
 		"/run/systemd", r.path("run/systemd"), "/lib/systemd/", r.path("bin")+"/", "/usr/bin/deb-systemd", r.path("bin/deb-systemd"))
 	c := exec.CommandContext(r.t.Context(), "sh", append([]string{"-c", paths.Replace(string(text)), script}, args...)...)
 	c.Env = append(os.Environ(), "PATH="+r.path("bin")+":"+os.Getenv("PATH"))
@@ -125,4 +127,41 @@ func TestRemoveAndPurgeIgnoreFileErrors(t *testing.T) {
 	r.checkOutput(r.run("prerm", "remove"), "are waiting")
 	r.replace("rm", `case "$*" in -f*) exec /bin/rm "$@" ;; esac; echo "rm: Device or resource busy" >&2; exit 1`)
 	r.checkOutput(r.run("postrm", "purge"), "var/lib/cistern could not be deleted")
+}
+
+// Earlier versions gave /etc/cistern to the service's user. Root takes it over, and trusts nothing that it finds there.
+func TestUpgradeDistrustsFilesOfService(t *testing.T) {
+	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
+		t.Skip("needs root on Linux, to change owners")
+	}
+	r := newFakeRoot(t)
+	t.Setenv("DPKG_MAINTSCRIPT_NAME", "preinst")
+	r.replace("dpkg-statoverride", "exit 1")
+	shell := func(script string) string {
+		c := exec.Command("sh", "-ec", script)
+		c.Dir = r.path("etc/cistern")
+		out, err := c.CombinedOutput()
+		r.must(err)
+		return string(out)
+	}
+	shell(`umask 077; touch ../shadow cistern.toml; mkdir -m 777 certs; touch certs/.key; ln -s ../shadow users; ln -s ../.. certs/up; mkfifo fifo
+		chown -hR 65534 .; ln ../shadow hard; touch update.pub; ln -s /etc/ssl of-root`)
+	const list = `find . ../shadow -printf '%p %u:%g %m\n' | LC_ALL=C sort`
+	const want = `. root:nogroup 750
+../shadow root:root 600
+./certs root:nogroup 750
+./certs/.key root:nogroup 640
+./cistern.toml root:nogroup 640
+./hard root:root 600
+./of-root root:root 777
+./site.key root:nogroup 640
+`
+	r.checkOutput(r.run("postinst", "upgrade"), "sudo install -m 644 update.pub")
+	if got := shell(list); got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+	before := shell("touch update.pub;" + list)
+	if out := r.run("postinst", "upgrade"); out != "" || shell(list) != before {
+		t.Errorf("a second run has changed root's files:\n%s%s", out, shell(list))
+	}
 }

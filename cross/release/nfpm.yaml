@@ -15,6 +15,7 @@ description: |
 depends: [systemd]
 deb: {compression: xz} # the dpkg of Debian 11 does not support zstd
 scripts:
+  preinstall: cross/deb/package/postinst # it tells the two apart
   postinstall: cross/deb/package/postinst
   preremove: cross/deb/package/prerm
   postremove: cross/deb/package/postrm

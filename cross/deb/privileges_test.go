@@ -1,0 +1,118 @@
+//go:build deb
+
+package deb
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// asService runs the rest of the line as the service's user, even without the sandbox.
+const asService = "setpriv --reuid=cistern --regid=cistern --clear-groups "
+
+// The service's user attacks root's commands and the installer, under systemd.
+func TestServiceHasNoWayToRoot(t *testing.T) {
+	t.Parallel()
+	root := mosquittoRoot(t)
+	tool(t, "systemctl", "--root", root, "disable", "mosquitto")
+	putFiles(t, root, map[string]string{units + "/cistern-update.service.d/test.conf": "[Service]\nEnvironment=SETTLE_SECONDS=1\n"})
+	deb := debFile(t, newer, "amd64")
+	for name, file := range map[string]string{
+		"cistern.deb": deb,
+		"older.deb":   variant(t, deb, older, unchanged),
+		"broken.deb":  variant(t, deb, "9.0", "echo exit 7 >DEBIAN/postinst"),
+		"other.deb":   variant(t, deb, "9.0", "sed -i 's/^Package:.*/Package: other/' DEBIAN/control"),
+	} {
+		tool(t, "cp", file, filepath.Join(root, "root", name))
+	}
+	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, desk: newDesk(t, 1, deb), root: root, ip: "10.7.0.11"}}
+	t.Cleanup(p.kill)
+	p.boot(false)
+	p.run(awaitBoot + ";" + dpkgInstall + "cistern.deb; cd /root; cistern update keygen; echo TOP-SECRET >/etc/victim; chmod 600 /etc/victim")
+	for _, step := range []func(plant){migratePlantedFiles, attackCommands, runByHand, attackInstaller} {
+		if step(p); t.Failed() {
+			t.Fatal(p.run("journalctl -n 40 -u cistern -u cistern-update"))
+		}
+	}
+}
+
+// checkNothingWritable checks that the service's user can change nothing of its configuration, and that root's file is intact.
+func checkNothingWritable(p plant) {
+	p.t.Helper()
+	got := p.run("cd /;" + asService + "find /etc/cistern -writable -o -user cistern; stat -c '%U:%G %a' /etc/victim; cat /etc/victim")
+	if want := "root:root 600\nTOP-SECRET\n"; got != want {
+		p.t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
+
+// migratePlantedFiles installs the package over a directory that the service has owned.
+func migratePlantedFiles(p plant) {
+	p.run(`cd /etc/cistern; cp /root/update.pub .; mkdir certs; echo key >certs/gw.key; chmod 600 certs/gw.key
+ln -s /etc/victim users; ln -s /etc certs/etc; mkfifo gateway.toml; chown -hR cistern: .; ln /etc/victim hard`)
+	p.checkOutput("exec 3>>/etc/cistern/cistern.toml;"+dpkgInstall+"cistern.deb; echo wrong >&3", "update.pub, so it is now in", "cistern.toml now belongs to root")
+	checkNothingWritable(p)
+	p.checkOutput("cd /etc/cistern; rm hard; find . | sort | tr '\n' ' ';"+asService+"cat certs/gw.key; cistern check; systemctl is-active cistern",
+		". ./certs ./certs/gw.key ./cistern.toml key\n", "is fine", "\nactive")
+	p.run("install -m 644 /root/update.pub /etc/cistern/")
+}
+
+// attackCommands runs root's commands on a data directory in which each name in turn is a link to a file of root.
+func attackCommands(p plant) {
+	const commands = `for c in status check dump 'dump /var/lib/cistern' bundle "export --from beginning --out out-$RANDOM" 'site remove --yes'; do cistern $c || true; done`
+	p.run("mosquitto_pub -h 127.0.0.1 -q 1 -t a -m kept; systemctl stop cistern; cp -a /var/lib/cistern /root/data")
+	p.checkOutput("cd /root;"+commands+"; tar xzOf cistern-*.tar.gz --wildcards '*/journal.txt'; cistern dump out-*/*/*.log --records", "no damage", "exported 1 record", "Started cistern.service", "kept")
+	out := p.run(`mkdir /root/work; cd /root/work
+for name in $(cd /root/data; find . -mindepth 1) name settings/site.toml; do
+	rm -rf /var/lib/cistern *; cp -a /root/data /var/lib/cistern
+	` + asService + `sh -c "cd /var/lib/cistern; rm -rf $name; mkdir -p $(dirname $name); ln -s /etc/victim $name"
+	` + commands + `
+	ls; for f in *.tar.gz; do tar xzOf $f; done | grep TOP-SECRET || true
+	find /var/lib/cistern -user root -printf 'left by root: %p\n'
+done
+rm -rf /var/lib/cistern; cp -a /root/data /var/lib/cistern`)
+	if strings.Contains(out, "TOP-SECRET") || strings.Contains(out, "left by root") {
+		p.t.Errorf("root has followed a link, or left a file:\n%s", out)
+	}
+	p.checkFailure(asService+"ln -s /run/systemd/private /var/lib/cistern/cistern.sock; cistern status", "the socket is not the gateway's")
+	p.checkFailure("cd /var/lib/cistern; rm cistern.sock;"+asService+"touch cistern.toml; cistern check", "root does not trust it")
+	p.run("rm /var/lib/cistern/cistern.toml")
+	checkNothingWritable(p)
+}
+
+// runByHand starts the gateway as root. It has to become the service's user for good.
+func runByHand(p plant) {
+	p.checkOutput(`cd /; cistern run --config /etc/cistern/cistern.toml 2>/root/log & pid=$!
+until cistern status >/dev/null 2>&1; do kill -0 $pid; sleep 0.1; done
+id=$(id -u cistern); cat /proc/$pid/task/*/status | grep -E '^(Uid|CapPrm)' | sort -u | sed s/$id/id/g
+`+asService+`ls /proc/$pid/root/ || true; kill $pid; wait $pid; echo "root has $(find /var/lib/cistern -user root | wc -l) files"; systemctl start cistern`,
+		"CapPrm:\t0000000000001400\nUid:\tid\tid\tid\tid\nls: ", "Permission denied", "root has 0 files")
+}
+
+// attackInstaller hands packages with valid signatures to the installer, without the agent's checks.
+func attackInstaller(p plant) {
+	offer := func(deb, want string) {
+		p.t.Helper()
+		p.checkOutput(`cd /root; while systemctl -q is-active cistern-update || [ -d /var/lib/cistern-update/trial ]; do sleep 0.2; done
+rm -f /var/lib/cistern-update/last; install -o cistern `+deb+` /run/cistern/update.deb; install -o cistern `+deb+`.sig /run/cistern/update.deb.sig
+`+asService+`touch /run/cistern/install
+until grep -Eqs '^(good|rolled back)' /var/lib/cistern-update/last; do sleep 0.2; done; cat /var/lib/cistern-update/last`, want)
+	}
+	sign := func(deb, namespace string) {
+		file := filepath.Join(p.root, "root", deb)
+		tool(p.t, "sh", "-c", `ssh-keygen -Y sign -n "$1" -f "$(dirname "$0")/update.key" <"$0" >"$0.sig"`, file, namespace)
+	}
+	const version = "dpkg-query -W -f '${Version}' cistern"
+	for deb, want := range map[string]string{"older.deb": "is older than", "other.deb": "not cistern", "broken.deb": "exit status 7"} {
+		sign(deb, "cistern-update")
+		offer(deb, want)
+		p.checkOutput(version, newer)
+	}
+	installation := p.run(`cistern update --json | sed -n 's/.*"installation": "\(.*\)".*/\1/p'`)
+	sign("older.deb", "cistern-downgrade-"+strings.TrimSpace(installation))
+	offer("older.deb", "good")
+	p.run(dpkgInstall + "cistern.deb")
+	offer("older.deb", "an earlier installation")
+	p.checkOutput("cd /root; cistern update older.deb --downgrade "+older, "good: it runs version "+older)
+	checkNothingWritable(p)
+}
