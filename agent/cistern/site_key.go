@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/owner"
 	"cistern/agent/status"
 	"cistern/gossip/sitekey"
 )
@@ -72,6 +73,9 @@ func newKeyOrder(use, short string, change func(path string) (next string, err e
 		Long:  siteKeyHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
+			if err := owner.FindService(path).Enter(); err != nil { // the file may be that user's link
+				return err
+			}
 			next, err := change(path)
 			if err != nil {
 				return err

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/operator"
+	"cistern/agent/owner"
 	"cistern/agent/status"
 	"cistern/agent/users"
 )
@@ -96,7 +97,10 @@ func (f *userFlags) add(c *cobra.Command) {
 				return usageError("remove --file to change the gateway's users", "--file and --%s exclude each other", name)
 			}
 		}
-		return nil
+		if f.file == "" {
+			return nil
+		}
+		return owner.FindService(f.file).Enter() // the file may be that user's link
 	}
 }
 

@@ -152,13 +152,6 @@ func (s *Service) setEnabled(unit string, isEnabled bool) error {
 	return nil
 }
 
-// Has reports whether a path leads into the service's folder. Root writes to a path from the configuration only if it does,
-// since `cistern site join` takes that from another gateway.
-func (s *Service) Has(path string) bool {
-	path, _ = filepath.Abs(path)
-	return isBelow(resolve(path), resolve(s.Folder))
-}
-
 // State is the state of a unit.
 type State struct {
 	Active   string // such as active, activating, inactive or failed; "" without systemd
