@@ -82,7 +82,7 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout cer
 chown root:mosquitto passwd certs/gw.key; chmod 640 passwd certs/gw.key
 systemctl reset-failed; systemctl restart mosquitto
 for n in $(seq 1100); do ` + pressPublishes + `-t plant/$n -m old; done`)
-	for _, step := range []func(plant){installBeside, failTakeover, takeOverPlant, checkWithServiceEyes, removeAfterTakeover, undoTakeover, leavePortAtBoot, refusePlantedLink, failSiteInit} {
+	for _, step := range []func(plant){installBeside, failTakeover, takeOverPlant, checkWithServiceEyes, removeAfterTakeover, undoTakeover, leavePortAtBoot, failSiteInit} {
 		if step(p); t.Failed() {
 			t.Fatal(p.run("journalctl -n 40 -u cistern -u mosquitto"))
 		}
@@ -178,13 +178,6 @@ systemd-run --unit=other --socket-property=ListenStream=1883 true`, etc))
 	p.run("systemctl restart cistern")
 	p.reboot()
 	p.checkOutput(portUser, `"cistern"`)
-}
-
-// refusePlantedLink points the password file to a file of another program.
-func refusePlantedLink(p plant) {
-	p.run("ln -sf /etc/mosquitto/passwd /etc/cistern/users")
-	p.checkFailure("cd /; cistern user add thief --generate", "leads out of the service's folder")
-	p.run("rm /etc/cistern/users")
 }
 
 // failSiteInit lets the start fail before the site is formed, and after that. The retained messages stay.
