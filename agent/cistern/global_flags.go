@@ -58,8 +58,5 @@ func refuseGlobalFlags(c *cobra.Command, _ []string) (err error) {
 
 // errNoFlag returns the error for a flag that c does not have.
 func errNoFlag(c *cobra.Command, flag string) error {
-	if now, ok := renamed[c.Name()+" "+flag]; ok {
-		return usageError("", "%s is now %s", flag, now)
-	}
 	return usageError("see `"+c.CommandPath()+" --help`", "%s has no flag %s", c.CommandPath(), flag)
 }

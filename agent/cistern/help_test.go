@@ -45,9 +45,6 @@ func TestMentionedCommandsExist(t *testing.T) {
 
 // checkMention returns the problem of a command line, or "".
 func checkMention(root *cobra.Command, words []string) string {
-	if now := renamed[strings.Join(words[:min(2, len(words))], " ")]; now != "" {
-		return "it is now " + now
-	}
 	c, rest, _ := root.Find(words)
 	takesNoArgument := c.HasSubCommands() && !strings.Contains(c.Use, " ")
 	if takesNoArgument && len(rest) > 0 && rest[0][0] != '-' {

@@ -28,29 +28,8 @@ Exit status: 0 success; 1 failure; 2 wrong flags, arguments or configuration;
 7 check found a failure of the upstream.
 `
 
-// renamed has the commands and flags of 0.9.0 that have another name now. A flag stands behind the last word of its command.
-var renamed = map[string]string{
-	"config check":  "`cistern check`",
-	"operator init": "`cistern operator`",
-	"operator show": "`cistern operator`",
-	"site forget":   "`cistern site remove`, without a name",
-	"site recover":  "`cistern site remove GONE-GATEWAY...`",
-	"site update":   "`cistern update`",
-	"update apply":  "`cistern update FILE --only`",
-	"update status": "`cistern update`",
-	"user list":     "`cistern user`",
-
-	"init --key": "--key-file", "add --key": "--key-file", "drop --key": "--key-file",
-	"set --unchecked": "--force", "unset --unchecked": "--force", "edit --unchecked": "--force", "apply --unchecked": "--force",
-	"import --anyway": "--force", "import-mosquitto --lose-retained": "--force",
-	"card --gateway": "--overlay", "fleet --key-file": "--cert-key",
-}
-
 // execute runs one command line and returns the exit code.
 func execute(ctx context.Context, args []string, s stdio) int {
-	if old := strings.Join(args[:min(2, len(args))], " "); renamed[old] != "" {
-		return printError(s.err, usageError("", "`%s` is now %s", old, renamed[old]))
-	}
 	defer owner.Restore()()
 	out, errOut := newSafeWriter(s.out), newSafeWriter(s.err)
 	defer out.flush()
