@@ -9,7 +9,6 @@ import (
 
 	"cistern/agent/process"
 	"cistern/firmware/board"
-	"cistern/firmware/watchdog"
 	"cistern/gossip/atomicfile"
 )
 
@@ -106,25 +105,6 @@ func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
 	a.log.Info("starting again")
 	a.notifyManager("STATUS=")
 	return process.ErrRestart
-}
-
-// watchdogTimeout is the longest timeout of a Raspberry Pi's watchdog.
-const watchdogTimeout = 15 * time.Second
-
-// openWatchdog starts the configured hardware watchdog. It returns nil if none is configured, or if it
-// can't be opened.
-func (a *Agent) openWatchdog() *watchdog.Watchdog {
-	c := &a.config.Board
-	if c.Watchdog == "" {
-		return nil
-	}
-	w, err := watchdog.Open(c.Watchdog, watchdogTimeout)
-	if err != nil {
-		a.board.SetProblem("watchdog: "+err.Error(), true)
-		return nil
-	}
-	a.log.Info("hardware watchdog: running", "device", c.Watchdog, "timeout", w.Timeout().String(), "was_reset", w.WasReset())
-	return w
 }
 
 // poweroffEnv is the environment variable with the path of a file. When it exists, systemd switches the computer off: see

@@ -294,7 +294,6 @@ func TestButton(t *testing.T) {
 func TestMissingBoard(t *testing.T) {
 	a := newAgent(t, `
 [board]
-watchdog = "/nonexistent/watchdog"
 power_fail = { chip = "nonexistent", line = 4 }
 button = { chip = "nonexistent", line = 5 }
 led = { name = "nonexistent" }
@@ -312,7 +311,7 @@ led = { name = "nonexistent" }
 		}
 		return detail != ""
 	}, "a warning")
-	for _, part := range []string{"power fail: ", "button: ", "led: ", "watchdog: "} {
+	for _, part := range []string{"power fail: ", "button: ", "led: "} {
 		if !strings.Contains(detail, part) {
 			t.Errorf("the warning %q does not have %q", detail, part)
 		}

@@ -26,8 +26,8 @@ func Run(ctx context.Context, c config.Config, folder *settings.Folder, version 
 		return err
 	}
 	a.settingsFolder = folder
-	a.board = board.Open(c.Board.Config) // before any other file; see board.Open
-	stopHeartbeat := a.heartbeat.Start(a.openWatchdog(), a.log)
+	a.board = board.Open(c.Board) // before any other file; see board.Open
+	stopHeartbeat := a.heartbeat.Start(a.log)
 	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // it calls a.run
 	stopHeartbeat()
 	a.board.Close()

@@ -162,7 +162,7 @@ func newCardMachine() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printf(c, "%s\n", conf.Machine.Variables(usesGPIO(&conf.Board.Config)))
+			return printf(c, "%s\n", conf.Machine.Variables(usesGPIO(&conf.Board)))
 		},
 	}
 }

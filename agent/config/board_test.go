@@ -11,13 +11,12 @@ import (
 func TestBoardKeys(t *testing.T) {
 	c, err := Parse("f", []byte(`
 [board]
-watchdog = "/dev/watchdog1"
 power_fail = { chip = "gpiochip0", line = 4, active = "high", pull = "down", settle = "1ms", off_after = "0" }
 button = { chip = "pinctrl-bcm2711", line = 3 }
 led = { chip = "gpiochip0", line = 17 }
 `))
 	await.NoError(t, err)
-	if b := c.Board; b.Watchdog != "/dev/watchdog1" || b.PowerFail.OffAfter != 0 {
+	if b := c.Board; b.PowerFail.OffAfter != 0 {
 		t.Errorf("got %+v, want the values of the file", b)
 	}
 	want := board.Config{
@@ -25,7 +24,7 @@ led = { chip = "gpiochip0", line = 17 }
 		Button:    board.Button{Line: board.Line{Chip: "pinctrl-bcm2711", Offset: 3, ActiveLow: true, Pull: "up"}},
 		LED:       board.LED{Line: board.Line{Chip: "gpiochip0", Offset: 17}},
 	}
-	if got := c.Board.Config; got != want {
+	if got := c.Board; got != want {
 		t.Errorf("\n got %+v\nwant %+v", got, want)
 	}
 	if c, err = Parse("f", []byte("board.led.name = 'ACT'")); err != nil || c.Board.LED != (board.LED{Name: "ACT"}) {
@@ -38,7 +37,6 @@ led = { chip = "gpiochip0", line = 17 }
 
 func TestBoardErrors(t *testing.T) {
 	checkErrors(t, map[string]wrong{
-		"watchdog":        {"[board]\nwatchdog = 'watchdog'", `f:2:1: board.watchdog: is "watchdog"; must be a device like "/dev/watchdog"`},
 		"no chip":         {"[board.button]\nline = 2", "f:1:8: board.button: chip is missing (`cistern board` shows what there is)"},
 		"no line":         {"[board.power_fail]\nchip = 'gpiochip0'", `f:2:1: board.power_fail.chip: names a chip, but line is missing`},
 		"active":          {"[board.button]\nchip = 'c'\nline = 1\nactive = 0", `f:4:1: board.button.active: is 0; allowed are "low", "high" (for example active = "low")`},

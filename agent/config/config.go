@@ -26,7 +26,7 @@ type Config struct {
 	Downlink Downlink                `toml:"downlink"`
 	Status   Status                  `toml:"status"`
 	Log      Log                     `toml:"log"`
-	Board    Board                   `toml:"board"`
+	Board    board.Config            `toml:"board"`
 	Machine  card.Machine            `toml:"machine"`
 
 	Internal Internal `toml:"internal"`
@@ -105,12 +105,6 @@ type Status struct {
 type Log struct {
 	Level  string `toml:"level"`
 	Format string `toml:"format"`
-}
-
-// Board has the hardware of the board that the gateway uses.
-type Board struct {
-	board.Config
-	Watchdog string `toml:"watchdog"` // device; "" for none
 }
 
 // Stream returns the configuration of a stream, and whether it is declared.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"net/url"
-	"path/filepath"
 	"reflect"
 	"regexp"
 	"slices"
@@ -21,6 +20,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
+	"cistern/firmware/board"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/sitekey"
@@ -414,8 +414,7 @@ func (d *document) validateSASL(k *Kafka) {
 	}
 }
 
-func (d *document) validateBoard(b *Board) {
-	d.require(b.Watchdog == "" || filepath.IsAbs(b.Watchdog), "board.watchdog", "", "is %q; must be a device like \"/dev/watchdog\"", b.Watchdog)
+func (d *document) validateBoard(b *board.Config) {
 	d.require(b.LED.Name == "" || b.LED.Chip == "", "board.led.name", "keep one of them", "can't be used together with chip and line")
 	for table, chip := range map[string]string{"board.power_fail": b.PowerFail.Chip, "board.button": b.Button.Chip, "board.led": b.LED.Chip} {
 		isNamed := d.isSet(table+".chip") || d.isSet(table+".name")

@@ -2,18 +2,16 @@ package process
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"os"
 	"strconv"
 	"sync"
 	"time"
 
-	"cistern/firmware/watchdog"
 	"cistern/gossip/retry"
 )
 
-// Time limits without progress. After them the agent feeds its watchdogs no more, and is killed.
+// Time limits without progress. After them the agent stops feeding the service manager's watchdog, and is killed.
 //
 // A healthy card may need 10 to 20 s for a flush. A restart would not help then, and disconnects devices. So
 // StuckAfter is four times as long. A latched journal does not count as stuck, since it recovers by itself.
@@ -36,7 +34,7 @@ const (
 	PartWatch   = "the status of all parts"
 )
 
-// Heartbeat feeds watchdogs until a part of the agent is stuck.
+// Heartbeat feeds the service manager's watchdog until a part of the agent is stuck.
 type Heartbeat struct {
 	mu  sync.Mutex
 	due map[string]time.Time // deadline of each part for its next progress
@@ -73,14 +71,14 @@ func (h *Heartbeat) stuck() string {
 	return ""
 }
 
-// feed feeds the watchdogs at an interval until ctx ends, but not while a part is stuck.
-func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Duration, watchdogs []func() error) {
+// feed calls notify at an interval until ctx ends, but not while a part is stuck.
+func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Duration, notify func() error) {
 	before, isFed := "", true
 	for ; ctx.Err() == nil; _ = retry.Sleep(ctx, interval) {
 		stuck := h.stuck()
 		switch {
 		case stuck != "" && before == "":
-			log.Error("a part is stuck: watchdogs are not fed until it goes on", "part", stuck)
+			log.Error("a part is stuck: the watchdog is not fed until it goes on", "part", stuck)
 		case stuck == "" && before != "":
 			log.Warn("no longer stuck", "part", before)
 		}
@@ -88,12 +86,9 @@ func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Du
 		if stuck != "" {
 			continue
 		}
-		var err error
-		for _, feed := range watchdogs {
-			err = errors.Join(err, feed())
-		}
+		err := notify()
 		if err != nil && isFed { // log it once, since logs wear flash
-			log.Error("a watchdog can't be fed", "error", err)
+			log.Error("the watchdog can't be fed", "error", err)
 		}
 		isFed = err == nil
 	}
@@ -113,34 +108,16 @@ func (h *Heartbeat) CheckJournal(ctx context.Context, check func(context.Context
 	}
 }
 
-// Start feeds the service manager's watchdog, as in sd_notify(3), and the hardware watchdog chip, until end is called. chip
-// may be nil.
-func (h *Heartbeat) Start(chip *watchdog.Watchdog, log *slog.Logger) (end func()) {
-	period := managerPeriod()
-	var watchdogs []func() error
-	if period > 0 {
-		watchdogs = append(watchdogs, func() error { return Notify("WATCHDOG=1") })
-	}
-	if chip != nil {
-		watchdogs = append(watchdogs, chip.Feed)
-		if period == 0 || chip.Timeout() < period {
-			period = chip.Timeout()
-		}
-	}
+// Start feeds the service manager's watchdog, as in sd_notify(3), until end is called. It does nothing if there is none.
+func (h *Heartbeat) Start(log *slog.Logger) (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var sending sync.WaitGroup
-	if len(watchdogs) > 0 {
-		sending.Go(func() { h.feed(ctx, log, period/feedsPerPeriod, watchdogs) })
+	if period := managerPeriod(); period > 0 {
+		sending.Go(func() { h.feed(ctx, log, period/feedsPerPeriod, func() error { return Notify("WATCHDOG=1") }) })
 	}
 	return func() {
 		cancel()
 		sending.Wait()
-		if chip == nil {
-			return
-		}
-		if err := chip.Close(); err != nil { // else it would reset the computer later
-			log.Warn("the hardware watchdog can't be stopped", "error", err)
-		}
 	}
 }
 

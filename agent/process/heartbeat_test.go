@@ -60,8 +60,8 @@ func TestStuckParts(t *testing.T) {
 	})
 }
 
-// TestFeedWatchdogs: watchdogs are fed, but not while a part is stuck.
-func TestFeedWatchdogs(t *testing.T) {
+// TestFeedWatchdog: the watchdog is fed, but not while a part is stuck.
+func TestFeedWatchdog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h Heartbeat
 		var log strings.Builder
@@ -69,10 +69,10 @@ func TestFeedWatchdogs(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		h.Expect(StuckAfter, PartJournal, PartWatch)
-		go h.feed(ctx, slog.New(slog.NewTextHandler(&log, nil)), time.Second, []func() error{func() error {
+		go h.feed(ctx, slog.New(slog.NewTextHandler(&log, nil)), time.Second, func() error {
 			feeds++
 			return errors.New("no such device") // feed goes on after an error
-		}})
+		})
 		for _, step := range []struct {
 			duration time.Duration
 			want     int
@@ -80,7 +80,7 @@ func TestFeedWatchdogs(t *testing.T) {
 			time.Sleep(step.duration)
 			synctest.Wait()
 			if feeds != step.want {
-				t.Errorf("watchdogs were fed %d times in %s, want %d", feeds, step.duration, step.want)
+				t.Errorf("the watchdog was fed %d times in %s, want %d", feeds, step.duration, step.want)
 			}
 			feeds = 0
 		}
@@ -89,7 +89,7 @@ func TestFeedWatchdogs(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if feeds != 3 {
-			t.Errorf("watchdogs were fed %d times in the first 3 s after a part was stuck, want 3", feeds)
+			t.Errorf("the watchdog was fed %d times in the first 3 s after a part was stuck, want 3", feeds)
 		}
 		if n := strings.Count(log.String(), "can't be fed"); n != 1 {
 			t.Errorf("the same error was logged %d times, want once", n)

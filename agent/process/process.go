@@ -1,5 +1,5 @@
 // Package process is about the gateway's process as its system sees it: its memory and processor time, its messages to the
-// service manager, the watchdogs that end it when it is stuck, and its restart.
+// service manager, the watchdog that ends it when it is stuck, and its restart.
 package process
 
 import (

@@ -97,8 +97,8 @@ func press(t *testing.T, m *vm.VM, line string) {
 }
 
 // The emulator's power button is connected to the power-fail line. The GPIO chip has two names, as on a Pi 5.
-func TestPowerFailLineAndWatchdog(t *testing.T) {
-	m := start(t, vm.Config{Machine: vm.Virt, Watchdog: true}, "CHIP=9030000.pl061 LINE=3 UNBIND=gpio-keys TWO_NAMES=yes WATCHDOG=yes")
+func TestPowerFailLine(t *testing.T) {
+	m := start(t, vm.Config{Machine: vm.Virt}, "CHIP=9030000.pl061 LINE=3 UNBIND=gpio-keys TWO_NAMES=yes")
 	checkLine(t, m, "CHIPS", "[{Device:gpiochip0 Label:9030000.pl061 Lines:8}] <nil>")
 	checkLine(t, m, "OPENED", "problems []")
 	checkLine(t, m, "STDIN", "<nil>")
@@ -108,14 +108,6 @@ func TestPowerFailLineAndWatchdog(t *testing.T) {
 	checkLine(t, m, "EVENT power failed", "want power failed")
 	checkLine(t, m, "EVENT power back", "want power back")
 	checkLine(t, m, "STOPPED")
-	checkLine(t, m, "WATCHDOG", "i6300ESB", " 10s,", "another process feeds it")
-	checkLine(t, m, "CLOSED", "inactive")
-	checkLine(t, m, "EXPIRING")
-	ctx, stop := context.WithTimeout(t.Context(), timeout)
-	defer stop()
-	if end, err := m.AwaitEnd(ctx); err != nil || end != vm.Watchdog {
-		t.Errorf("the machine ended: got %s, %v, want %s", end, err, vm.Watchdog)
-	}
 }
 
 func TestLineAndLEDOfRaspberryPi3(t *testing.T) {

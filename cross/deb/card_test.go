@@ -26,6 +26,7 @@ func TestCard(t *testing.T) {
 	}
 	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; ls /run/imager-was-here; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
 		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+deskAddress)
+	c.checkOutput("systemd-analyze cat-config systemd/system.conf", "\nRuntimeWatchdogSec=15\n")
 	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml update.pub; test ! -e update.key; test ! -e wifi.nmconnection",
 		"root:cistern 640 site.key\nroot:cistern 640 users\n")
 

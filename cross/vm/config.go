@@ -31,8 +31,6 @@ type Config struct {
 	// Forward maps TCP ports of a Virt machine to addresses on this computer. FreePorts makes it. Without ports, the machine
 	// has no network adapter.
 	Forward map[int]string
-	// Watchdog adds a hardware watchdog, an i6300esb, to a Virt machine.
-	Watchdog bool
 }
 
 // Host is the address by which programs in the machine connect to servers on this computer's loopback address.
@@ -60,9 +58,6 @@ func (c *Config) complete() error {
 		c.CPUs, c.Memory = 4, 1024
 		if c.DeviceTree == "" {
 			return errors.New("vm: a Raspberry Pi 3 needs a device tree")
-		}
-		if c.Watchdog {
-			return errors.New("vm: the emulated Raspberry Pi 3 has no working watchdog: use " + Virt)
 		}
 	default:
 		return fmt.Errorf("vm: unknown machine %q: use %s or %s", c.Machine, Virt, Pi3)
@@ -103,9 +98,6 @@ func (c *Config) arguments() []string {
 	switch c.Machine {
 	case Virt:
 		a = append(a, "-machine", "virt", "-cpu", "cortex-a72")
-		if c.Watchdog {
-			a = append(a, "-device", "i6300esb", "-watchdog-action", "reset")
-		}
 	case Pi3:
 		a = append(a, "-machine", "raspi3b")
 	}

@@ -39,8 +39,6 @@ func readEvents(r io.Reader, report func(End)) {
 // end returns the reason for the machine's end, or "" if the event is about something else.
 func (e event) end() End {
 	switch e.Event {
-	case "WATCHDOG":
-		return Watchdog
 	case "GUEST_PANICKED":
 		return Panicked
 	case "SHUTDOWN":

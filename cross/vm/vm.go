@@ -54,7 +54,6 @@ const (
 	Reset     End = "reset by the guest"
 	PoweredOn End = "still on"
 	PowerOff  End = "switched off by the guest"
-	Watchdog  End = "reset by its watchdog"
 	Panicked  End = "panicked"
 )
 
@@ -129,7 +128,7 @@ func (v *VM) wait(events, serial io.ReadCloser) {
 	close(v.ended)
 }
 
-// setEnd stores the first reason. A watchdog's reset is reported twice, as Watchdog and then as Reset.
+// setEnd stores the first reason.
 func (v *VM) setEnd(e End) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -114,15 +114,15 @@ func (b *Board) openInput(part string, l Line, openLine lineOpener, watch func(*
 	}
 	in := &input{b, fmt.Sprintf("%s: line %d of %s: ", part, l.Offset, l.Chip), l, pin}
 	if err != nil {
-		b.SetProblem(in.prefix+err.Error(), true)
+		b.setProblem(in.prefix+err.Error(), true)
 		return
 	}
 	b.parts.Go(func() { watch(in) })
 }
 
-// SetProblem adds a problem to Problems if isPresent is set, and otherwise removes it. The
+// setProblem adds a problem to Problems if isPresent is set, and otherwise removes it. The
 // text names the part and the reason.
-func (b *Board) SetProblem(text string, isPresent bool) {
+func (b *Board) setProblem(text string, isPresent bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	i := slices.Index(b.problems, text)

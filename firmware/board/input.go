@@ -49,7 +49,7 @@ func (in *input) await(wantActive bool, hold time.Duration) (since time.Time) {
 		if !hadEdge {
 			lastStable = time.Now()
 		}
-		in.SetProblem(in.prefix+unstable, time.Since(lastStable) > unstableMax)
+		in.setProblem(in.prefix+unstable, time.Since(lastStable) > unstableMax)
 	}
 	return since
 }
@@ -86,10 +86,10 @@ func (in *input) watchPower(settle time.Duration) {
 // start would end with a shutdown.
 func (in *input) watchButton(hold time.Duration) {
 	const stuck = "it is pressed since the start, and is ignored until it is released: is `active` right?"
-	in.SetProblem(in.prefix+stuck, in.isActive())
+	in.setProblem(in.prefix+stuck, in.isActive())
 	for {
 		in.await(false, releaseTime)
-		in.SetProblem(in.prefix+stuck, false)
+		in.setProblem(in.prefix+stuck, false)
 		if at := in.await(true, hold); !in.send(Event{ButtonHeld, at}) {
 			return
 		}

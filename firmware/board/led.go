@@ -86,7 +86,7 @@ func (b *Board) openLED(l LED, root string, openLine lineOpener) {
 		err = setLight(false)
 	}
 	if err != nil {
-		b.SetProblem("led: "+err.Error(), true)
+		b.setProblem("led: "+err.Error(), true)
 		return
 	}
 	b.parts.Go(func() { b.play(setLight) })
@@ -99,7 +99,7 @@ func (b *Board) play(setLight lightSwitch) {
 	for step := 0; ; step++ {
 		steps := patterns[b.Shown()].steps
 		if err := setLight(len(steps) > 0 && step%2 == 0); err != nil {
-			b.SetProblem("led: "+err.Error(), true)
+			b.setProblem("led: "+err.Error(), true)
 			return
 		}
 		next.Stop()

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Command guest is the only program on the emulated machines of cross/board. It uses GPIO lines, LED and
-// watchdog as the agent does, and prints the results on the console.
+// Command guest is the only program on the emulated machines of cross/board. It uses GPIO lines and an LED
+// as the agent does, and prints the results on the console.
 package main
 
 import (
@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"cistern/firmware/board"
-	"cistern/firmware/watchdog"
 )
 
 func main() {
@@ -62,13 +61,7 @@ func run() error {
 	fmt.Printf("REPORT %s\n", report)
 	chips, err := board.Chips()
 	fmt.Printf("CHIPS %+v %v\n", chips, err)
-	if err := testLines(chip, line, led); err != nil {
-		return err
-	}
-	if os.Getenv("WATCHDOG") != "" {
-		return testWatchdog()
-	}
-	return nil
+	return testLines(chip, line, led)
 }
 
 // testLines opens the power-fail line and the LED. With a named LED it checks that it blinks, otherwise it
@@ -137,25 +130,4 @@ func checkBlinking(led string) {
 	}
 	took := time.Since(began)
 	fmt.Printf("BLINKS %v: %d changes in %v\n", changes == blinkChanges && took >= blinkTimeMin, changes, took.Round(time.Millisecond))
-}
-
-// testWatchdog starts and stops the watchdog. Then it starts it again and lets it reset the machine.
-func testWatchdog() error {
-	w, err := watchdog.Open("/dev/watchdog", 10*time.Second)
-	if err != nil {
-		return err
-	}
-	_, second := watchdog.Open("/dev/watchdog", 10*time.Second)
-	fmt.Printf("WATCHDOG %s, %v, reset %v; a second one: %v\n", w.Identity(), w.Timeout(), w.WasReset(), second)
-	if err := w.Close(); err != nil {
-		return err
-	}
-	state, err := os.ReadFile("/sys/class/watchdog/watchdog0/state")
-	fmt.Printf("CLOSED %s %v\n", bytes.TrimSpace(state), err)
-	if w, err = watchdog.Open("/dev/watchdog", watchdog.TimeoutMin); err != nil {
-		return err
-	}
-	fmt.Printf("EXPIRING %v\n", w.Timeout())
-	time.Sleep(30 * time.Second)
-	return fmt.Errorf("the watchdog did not reset the machine")
 }
