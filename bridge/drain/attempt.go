@@ -343,9 +343,6 @@ func (a *attempt) acknowledge(f flight, centreOffset int64) {
 	a.refusedRun = refusedRun{}
 	a.noteAcked()
 	a.countRetimed(&f)
-	if a.mustCheckCentre(now) {
-		a.mustEnd = true
-	}
 	if a.unsaved == 0 {
 		a.timer.Reset(SaveInterval)
 	}

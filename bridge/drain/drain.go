@@ -50,7 +50,8 @@ type Config struct {
 	State      State
 	Quarantine Quarantine
 
-	// CutOff reports whether this gateway has lost the connection to its site. It may be nil.
+	// CutOff reports whether this gateway has lost the connection to its site, so that another one may send the same records.
+	// It may be nil.
 	CutOff func() bool
 
 	// AwaitsOlder reports whether the site is draining older records of a partition's stream, perhaps at another gateway. In

@@ -42,7 +42,6 @@ type flow struct {
 	unacked     cuts
 	lingerUntil time.Time // the end of Config.Linger for the oldest waiting record, also in later attempts; zero: none has waited
 	lateUntil   time.Time // until then requests without an answer may still arrive
-	checkedAt   time.Time // time of the last check whether another gateway drains: see mustCheckCentre
 	logged      string    // the last reason in the log
 
 	// partition.mu guards these copies for other goroutines. They lag behind cursor until the owner calls show and store.
@@ -133,17 +132,9 @@ func (f *flow) run(ctx context.Context) bool {
 		case errors.Is(err, errOmitted), errors.Is(err, errAge), errors.Is(err, errRefused):
 			continue
 		case errors.Is(err, errCheckCentre):
-			if f.d.isCutOff() {
-				f.pause(ctx, retryNow, CutOffPause)
-			}
 			continue
 		case errors.Is(err, errPaced):
 			f.awaitLimiter(ctx)
-			continue
-		case errors.Is(err, errElsewhere):
-			f.setState(StateWaiting, err.Error())
-			f.publish()
-			f.pause(ctx, retryNow, CutOffInterval)
 			continue
 		case errors.Is(err, errBehind):
 			if err = f.split(); err == nil {
@@ -221,9 +212,7 @@ func (f *flow) checkPosition(before Cursor) error {
 	if f.cursor.Position != before.Position {
 		f.logger.Info("position corrected: the centre has another one", "flow", f.kind, "from", before.Position, "to", f.cursor.Position)
 	}
-	if f.isDrainedElsewhere(before.Position) {
-		return errElsewhere
-	}
+	f.sent = max(f.sent, f.cursor.Position)
 	if f.cursor.Skip > 0 {
 		if err := f.finishSkip(); err != nil {
 			return err

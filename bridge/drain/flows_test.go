@@ -375,3 +375,20 @@ func TestLimiterOutageWithoutQuorum(t *testing.T) {
 		wantBases(t, "when the limiter is open", b.sink.take(), 0)
 	})
 }
+
+// TestRemoveStopsAtOnce: after Remove no batch is sent, even while answers are still to come.
+func TestRemoveStopsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := startDrain(t, newFakeLog(t, 0, 100), nil)
+		b.answer(b.sink.take())
+		sent := b.sink.take()
+		began := time.Now()
+		ended := b.Remove(testPartition)
+		b.answer(sent[:1])
+		wantBases(t, "after Remove", b.sink.take())
+		<-ended
+		if took := time.Since(began); took != StopGrace {
+			t.Errorf("Remove took %s, want %s", took, StopGrace)
+		}
+	})
+}

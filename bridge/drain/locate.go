@@ -107,6 +107,8 @@ type otherSenders struct {
 	unknownEnd int64 // the offset behind those of the last lookup; 0: it has left none
 }
 
+func (d *Drainer) isCutOff() bool { return d.cfg.CutOff != nil && d.cfg.CutOff() }
+
 // doubt returns the records that may be upstream with a producer id, and without this flow's knowledge.
 func (f *flow) doubt(producer int64, up Upstream) doubt {
 	mayHaveCopy := !f.senders.hasNoCopy && !f.isNewestCopy.Load()

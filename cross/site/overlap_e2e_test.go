@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// overlapMax is the longest time in which two gateways may drain the same partition. A
-// gateway that is cut off notices that after some seconds, and then waits for its requests in
-// flight. 5 s were measured.
+// overlapMax is the longest time in which two gateways may drain the same partition. A gateway that is cut off goes on until its
+// own backlog is drained, which is small here.
 const overlapMax = 12 * time.Second
 
 // Two gateways drain the same partition only for the short time of a hand-over, even with a
