@@ -46,7 +46,6 @@ func (s *script) startFake(file string) error {
 		status.Evacuate.Handle(server, s.fake.Evacuate)
 		status.RemoveMember.Handle(server, s.fake.RemoveMember)
 		status.Elect.Handle(server, s.fake.Elect)
-		status.ApplyStreams.Handle(server, s.fake.ApplyStreams)
 	}
 	if s.fake.doc.Uplink.State != "none" {
 		status.PauseDrain.Handle(server, s.fake.PauseDrain)
@@ -160,14 +159,6 @@ func (f *fakeAgent) Elect(_ context.Context, o status.ElectOrder) (status.ElectA
 		return status.ElectAnswer{}, errors.New("replica is not eligible: no replica is in sync")
 	}
 	return status.ElectAnswer{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
-}
-
-// ApplyStreams carries out status.ApplyStreams. It changes one stream.
-func (f *fakeAgent) ApplyStreams(context.Context, struct{}) (status.ApplyAnswer, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.order("apply")
-	return status.ApplyAnswer{Streams: []string{"mqtt"}}, nil
 }
 
 // PauseDrain carries out status.PauseDrain. Another gateway drains partition 1, and does not answer.

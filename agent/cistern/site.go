@@ -44,7 +44,7 @@ func newSite() *cobra.Command {
 		Long:  siteHelp,
 		Args:  subcommands,
 	}, func(d *status.Document, _ *fleet.View) (any, error) { return chooseSite(d, nil) }, showSite)
-	c.AddCommand(newSiteInit(), newSiteInvite(), newSiteJoin(), newSiteKey(), newSiteEvacuate(), newSiteRemove(), newSiteApply())
+	c.AddCommand(newSiteInit(), newSiteInvite(), newSiteJoin(), newSiteKey(), newSiteEvacuate(), newSiteRemove())
 	return c
 }
 

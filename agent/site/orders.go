@@ -6,11 +6,9 @@ import (
 	"path/filepath"
 	"slices"
 
-	"cistern/agent/config"
 	"cistern/agent/operator"
 	"cistern/agent/status"
 	"cistern/gossip/controller"
-	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 )
 
@@ -22,10 +20,6 @@ func (s *Site) HandleOrders(server *status.Server) {
 	status.RemoveMember.Handle(server, s.RemoveMember)
 	status.Elect.Handle(server, s.Elect)
 	status.Invite.Handle(server, s.invite)
-	status.ApplyStreams.Handle(server, func(ctx context.Context, _ struct{}) (status.ApplyAnswer, error) {
-		changed, err := s.ApplyStreams(ctx, nil)
-		return status.ApplyAnswer{Streams: changed}, err
-	})
 }
 
 func (s *Site) member(name string) (metadata.Member, error) {
@@ -61,23 +55,16 @@ func alterStream(c metadata.StreamConfig) metadata.Change {
 	return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}
 }
 
-// ApplyStreams carries out status.ApplyStreams for the named streams, or for all if there are no names.
+// ApplyStreams gives the site this gateway's options for the named streams, and returns the names of those that have changed.
+// It stops at the first error of [Site.Order], which is metadata.ErrNotAllowed if the site rejects the options.
 func (s *Site) ApplyStreams(ctx context.Context, names []string) (changed []string, err error) {
 	for _, name := range s.configDiffs() {
-		if len(names) > 0 && !slices.Contains(names, name) {
+		c, isOwn := s.config.Stream(name)
+		if !isOwn || !slices.Contains(names, name) {
 			continue
 		}
 		was, _ := s.Stream(name)
-		c, isOwn := s.config.Stream(name)
-		if !isOwn {
-			continue
-		}
-		if len(names) > 0 {
-			c.Partitions = was.Partitions
-		}
-		if c.Partitions != was.Partitions {
-			return changed, fmt.Errorf("stream %q has %s, the file says %d: %w", name, human.Plural(was.Partitions, "partition"), c.Partitions, config.ErrPartitionsFixed)
-		}
+		c.Partitions = was.Partitions // the number never changes
 		if _, err := s.Order(ctx, alterStream(c)); err != nil {
 			return changed, fmt.Errorf("stream %q: %w", name, err)
 		}

@@ -15,8 +15,6 @@ var (
 	Elect = order[ElectOrder, ElectAnswer](route{pattern: "POST /site/elect", unavailable: ErrNoSite})
 	// Invite opens an invitation to the site: see package invite.
 	Invite = order[Invitation, Invitation](route{pattern: "POST /site/invite", unavailable: ErrNoSite})
-	// ApplyStreams gives the site the stream settings of the gateway's configuration file.
-	ApplyStreams = order[struct{}, ApplyAnswer](route{pattern: "POST /site/apply", unavailable: ErrNoSite})
 )
 
 // ElectOrder requests another leader of a partition.
@@ -48,9 +46,4 @@ type MemberOrder struct {
 type Invitation struct {
 	Valid time.Duration `json:"valid,omitempty"`
 	Code  string        `json:"code,omitempty"` // in the answer
-}
-
-// ApplyAnswer is the result of ApplyStreams.
-type ApplyAnswer struct {
-	Streams list[string] `json:"streams"` // names of those that changed
 }

@@ -45,9 +45,9 @@ func TestOrders(t *testing.T) {
 	if got := fmt.Sprint(paused.Elsewhere); got != "[mqtt/1 is drained by b mqtt/2 is drained by no gateway now]" {
 		t.Errorf("partitions of other gateways: got %s", got)
 	}
-	retried, applied := roundTrip(t, RetryDrain, RetryOrder{}, RetryAnswer{}), roundTrip(t, ApplyStreams, struct{}{}, ApplyAnswer{})
-	if paused.Done == nil || retried.Done == nil || retried.Elsewhere == nil || applied.Streams == nil {
-		t.Errorf("got null in %#v, %#v or %#v; want empty lists", paused, retried, applied)
+	retried := roundTrip(t, RetryDrain, RetryOrder{}, RetryAnswer{})
+	if paused.Done == nil || retried.Done == nil || retried.Elsewhere == nil {
+		t.Errorf("got null in %#v or %#v; want empty lists", paused, retried)
 	}
 }
 
@@ -56,7 +56,7 @@ func TestOrdersWithoutHandlers(t *testing.T) {
 	s, _ := start(t, example())
 	c := NewClient(s.Socket)
 	for want, patterns := range map[error]string{
-		ErrNoSite:           "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite, POST /site/apply",
+		ErrNoSite:           "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite",
 		ErrNoUplink:         "POST /drain/pause, POST /drain/skip, POST /drain/retry",
 		update.ErrNoPackage: "GET /update, POST /update, POST /update/install",
 	} {

@@ -156,7 +156,7 @@ var (
 	ReplicaStarved = define("REPLICA_STARVED", Warn, "no gateway has the records that a replica needs",
 		"Bring an uplink back: the replica goes on when the drain has passed these offsets. Skipping them also skips all earlier records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
 	ConfigDiffers = define("CONFIG_DIFFERS", Warn, "a gateway's streams differ from the site's",
-		"Until they agree, it deletes records only if both allow it. If the site is right, correct the gateway's file and restart it; if the file is right, run there: `cistern site apply`.")
+		"Until they agree, it deletes records only if both allow it. Correct the gateway's file and restart it, or change the site's options: `cistern config set stream.NAME.OPTION=VALUE`.")
 	SettingsRefused = define("SETTINGS_REFUSED", Warn, "a gateway can't use the site's settings",
 		"Correct the reason that is named, in this gateway's file or with `cistern config set`. Until then it runs with its former settings.")
 	RepackFailing = define("REPACK_FAILING", Warn, "repacking fails, so the disk holds a much shorter backlog",

@@ -98,7 +98,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a partition has no leader"
-          description: "Bring back the gateway or card that is named: it may have records that no other gateway has. If it is gone for good, give these records up: `cistern partitions elect --unclean`. `cistern status` has the details."
+          description: "Bring back the gateway or disk that is named: it may have records that no other gateway has. If it is gone for good, or its log was orphaned, run: `cistern partitions elect --unclean`. `cistern status` has the details."
       - alert: CisternMendingWaits
         expr: cistern_warning{code="MENDING_WAITS"} == 1
         for: 5m
@@ -413,7 +413,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway's streams differ from the site's"
-          description: "Until they agree, it deletes records only if both allow it. If the site is right, correct the gateway's file and restart it; if the file is right, run there: `cistern site apply`. `cistern status` has the details."
+          description: "Until they agree, it deletes records only if both allow it. Correct the gateway's file and restart it, or change the site's options: `cistern config set stream.NAME.OPTION=VALUE`. `cistern status` has the details."
       - alert: CisternSettingsRefused
         expr: cistern_warning{code="SETTINGS_REFUSED"} == 1
         for: 15m
