@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"cistern/segstore/vfs"
 )
@@ -33,8 +34,8 @@ func (e *FormatError) Error() string {
 // Is makes errors.Is true for ErrFormat.
 func (e *FormatError) Is(target error) bool { return target == ErrFormat }
 
-// CheckFormat returns a *FormatError if this version can't read the data folder dir. It changes nothing. A folder that is new or
-// can't be read is no error: Open reports it.
+// CheckFormat returns an error that matches ErrFormat if this version can't read the data folder dir: a *FormatError if the
+// witness has another format. It changes nothing. A folder that is new or can't be read is no error: Open reports it.
 func CheckFormat(dir string) error { return checkFormat(vfs.OS, dir) }
 
 // Exists reports whether a store was opened in a folder before.
@@ -47,6 +48,21 @@ func checkFormat(fsys vfs.FS, dir string) error {
 	s := &Store{cfg: Config{Dir: dir}, fs: fsys}
 	if _, err := s.readWitness(); errors.Is(err, ErrFormat) {
 		return fmt.Errorf("%s: %w", dir, err)
+	}
+	if err := checkOldFiles(fsys, dir); err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
+	}
+	return nil
+}
+
+// checkOldFiles returns ErrFormat for the files of versions before 0.9.0, whose witness looks like that of 0.9.0. They have state
+// and records that the journal lacks, so ignoring them would lose data. Open reports a directory that can't be read.
+func checkOldFiles(fsys vfs.FS, dir string) error {
+	if names, _ := fsys.List(dir); slices.Contains(names, "meta.db") {
+		return fmt.Errorf("meta.db: %w", ErrFormat)
+	}
+	if names, _ := fsys.List(filepath.Join(dir, "quarantine")); len(names) > 0 {
+		return fmt.Errorf("quarantine/%s: %w; or move the directory quarantine away, to discard its rejected records", names[0], ErrFormat)
 	}
 	return nil
 }

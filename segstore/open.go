@@ -79,7 +79,7 @@ func Open(cfg Config) (*Store, error) {
 }
 
 func (s *Store) open() error {
-	if err := s.checkFiles(); err != nil {
+	if err := checkOldFiles(s.fs, s.cfg.Dir); err != nil {
 		return err
 	}
 	if err := s.fs.MkdirAll(s.cfg.segmentDir()); err != nil {
@@ -118,14 +118,6 @@ func (s *Store) open() error {
 		return err
 	}
 	return s.saveStart()
-}
-
-// checkFiles refuses a folder with meta.db, which has facts that the journal lacks.
-func (s *Store) checkFiles() error {
-	if names, _ := s.fs.List(s.cfg.Dir); slices.Contains(names, "meta.db") { // Open reports a folder that can't be read
-		return fmt.Errorf("meta.db: %w", ErrFormat)
-	}
-	return nil
 }
 
 // checkFacts refuses facts that this version would miss or overwrite.

@@ -3,7 +3,6 @@ package centre
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -37,10 +36,6 @@ func (q *quarantine) status(running []drain.PartitionStatus) *status.Quarantine 
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	out := &status.Quarantine{Streams: map[string]int64{}}
-	former := filepath.Join(filepath.Dir(q.cfg.Dir), "quarantine")
-	if names, _ := q.cfg.FS.List(former); len(names) > 0 {
-		out.FormerFolder = former
-	}
 	if q.failure != nil { // the drain reports failed writes
 		out.Problem = q.failure.Error()
 	}
@@ -60,7 +55,7 @@ func (q *quarantine) status(running []drain.PartitionStatus) *status.Quarantine 
 			s.addReasons(out)
 		}
 	}
-	if out.Records == 0 && len(out.Retries) == 0 && out.FormerFolder == "" && out.Problem == "" {
+	if out.Records == 0 && len(out.Retries) == 0 && out.Problem == "" {
 		return nil
 	}
 	return out

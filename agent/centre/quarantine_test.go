@@ -180,26 +180,24 @@ func TestQuarantineStatus(t *testing.T) {
 	}
 }
 
-// A quarantine that can't be opened, and files of a former version, are named in the warning. The gateway runs.
-func TestQuarantineProblems(t *testing.T) {
-	for file, want := range map[string]string{"quarantine/mqtt-3@1.batch": "a former version has left", metadata.QuarantineStream + "/segments": "can't be opened"} {
-		c := newConfig(t, "")
-		file = filepath.Join(c.Gateway.Data, file)
-		if err := errors.Join(os.Mkdir(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
-			t.Fatal(err)
-		}
-		a := openWith(t, c)
-		var h status.Health
-		new(status.Warner).Warn(&h, a.status())
-		health := h.Active()
-		if !slices.ContainsFunc(health, func(w status.ActiveWarning) bool {
-			return w.Code == status.Quarantined && strings.Contains(w.Detail, want)
-		}) {
-			t.Errorf("with %s: got %+v, want a warning with %q", file, health, want)
-		}
-		if err := a.quarantine.Add(refusedRecord(t, 0, 1)); (err != nil) != (a.status().Quarantine.Problem != "") {
-			t.Errorf("with %s: adding a record returned %v", file, err)
-		}
+// A quarantine that can't be opened is named in the warning. The gateway runs.
+func TestQuarantineCantBeOpened(t *testing.T) {
+	c := newConfig(t, "")
+	file := filepath.Join(c.Gateway.Data, metadata.QuarantineStream, "segments")
+	if err := errors.Join(os.Mkdir(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	a := openWith(t, c)
+	var h status.Health
+	new(status.Warner).Warn(&h, a.status())
+	health := h.Active()
+	if !slices.ContainsFunc(health, func(w status.ActiveWarning) bool {
+		return w.Code == status.Quarantined && strings.Contains(w.Detail, "can't be opened")
+	}) {
+		t.Errorf("got %+v, want a warning that it can't be opened", health)
+	}
+	if err := a.quarantine.Add(refusedRecord(t, 0, 1)); err == nil {
+		t.Error("adding a record returned no error")
 	}
 }
 

@@ -53,7 +53,6 @@ const (
 	segmentSuffix  = ".seg"
 	packSuffix     = ".pack"
 	patchSuffix    = ".patch" // of data format 1
-	batchSuffix    = ".batch"
 	exportedSuffix = ".log"
 )
 
@@ -120,7 +119,7 @@ func (d *dumper) run(gateway *gatewayFlags, args []string) error {
 		}
 	}
 	switch filepath.Ext(file) {
-	case batchSuffix, exportedSuffix:
+	case exportedSuffix:
 		return d.printBatchFile(file)
 	case segmentSuffix:
 		return d.printSegment(file)
@@ -337,7 +336,7 @@ func (d *dumper) describeBatch(out *frameJSON, p metadata.PartitionID, b []byte)
 // batchFileMax is the largest file of batches in bytes. It is read into memory.
 const batchFileMax = 300 << 20
 
-// printBatchFile prints a file of exported batches, or of a former version's quarantine.
+// printBatchFile prints a file of exported batches.
 func (d *dumper) printBatchFile(file string) error {
 	info, err := os.Stat(file)
 	if err != nil {

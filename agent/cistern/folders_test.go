@@ -199,3 +199,22 @@ func TestLaterFormatIsRefused(t *testing.T) {
 		}
 	}
 }
+
+// A data directory with files of a version before 0.9.0 is rejected and left unchanged.
+func TestFilesBeforeFirstReleaseAreRejected(t *testing.T) {
+	t.Parallel()
+	for _, file := range []string{"meta.db", "quarantine/mqtt-3@1.batch"} {
+		s := newScript(t)
+		unpackFolder(t, "testdata/folders/0.9.0-site.tar.gz", s.dir)
+		path := filepath.Join(s.dir, "cistern-data", file)
+		await.NoError(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte("records"), 0o600)))
+		s.write("cistern-data/settings.json", "a start would repair this")
+		before := readFiles(t, s.dir)
+		for _, command := range []string{"run", "check", "dump", "export --out out", "site remove --yes"} {
+			s.run(command, "! cistern "+command+"\nstderr '"+file+": this version can.t read its format: let the version that wrote'")
+			if !maps.Equal(before, readFiles(t, s.dir)) {
+				t.Fatalf("%s has changed the directory with %s", command, file)
+			}
+		}
+	}
+}

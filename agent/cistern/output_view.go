@@ -235,7 +235,6 @@ func numberText(n *float64, unit string) string {
 func shortVersion(version string) string {
 	version, _, _ = strings.Cut(version, " ")
 	version, _, _ = strings.Cut(version, ".g")
-	version, _, _ = strings.Cut(version, "-") // gateways before 0.9.0 report git describe
 	return printable(version)
 }
 

@@ -33,7 +33,7 @@ func busySite() *status.Document {
 	speed := drain.Throughput{Records: offset, Bytes: 7 << 30, RecordsPerSecond: 12_345, BytesPerSecond: 1_234_567}
 	ago := time.Now().Add(-days * time.Second)
 	d := &status.Document{
-		Gateway: status.Gateway{Name: names[0], Site: "plant-7", Version: "v1.12.3-45-g0123456 (0123456789ab)", Data: "/var/lib/cistern", UptimeSeconds: days},
+		Gateway: status.Gateway{Name: names[0], Site: "plant-7", Version: "1.12.3+45.g0123456 (0123456789ab)", Data: "/var/lib/cistern", UptimeSeconds: days},
 		Storage: status.Storage{Stats: segstore.Stats{UsedBytes: 23 << 30, MaxBytes: 25 << 30, BytesWritten: 1 << 40, Commits: offset}, FreeBytes: 3 << 30, DailyWriteBudget: 8 << 30,
 			WriteBudgetWhy: "so that the card mmcblk0 (30G) lasts 8 years", WaitsForBudget: true},
 		Uplink: drain.Uplink{State: drain.UplinkUp, Since: ago, Brokers: []string{"kafka-1.example.com:9092", "kafka-2.example.com:9092"}, Throughput: speed,

@@ -21,8 +21,7 @@ type Quarantine struct {
 	Reasons []Refusal        `json:"reasons"`           // of all refusals, the latest last
 	Retries []Retry          `json:"retries,omitempty"` // under way
 
-	Problem      string `json:"problem,omitempty"`       // why the quarantine can't be opened
-	FormerFolder string `json:"former_folder,omitempty"` // with files of a former version's quarantine, which are not counted
+	Problem string `json:"problem,omitempty"` // why the quarantine can't be opened
 }
 
 // Refusal counts the records that the centre refused for one reason.

@@ -109,10 +109,6 @@ func warnOfQuarantine(h *Health, d *Document) {
 	if q.Problem != "" {
 		all = append(all, "the quarantine can't be opened: "+q.Problem)
 	}
-	if q.FormerFolder != "" {
-		all = append(all, "a former version has left refused records in "+q.FormerFolder+
-			": `cistern drain retry` of that version sends them, not that of this one; `cistern dump FILE.batch` shows them; deleting the folder ends this warning")
-	}
 	warnOfOthers(h, Quarantined, all, d.Site.GatewaysWithQuarantine())
 }
 
