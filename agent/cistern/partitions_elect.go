@@ -26,6 +26,9 @@ still have records from an earlier replica: the command shows how many.
 
     $ cistern partitions elect mqtt/3 --unclean
 
+The same is needed if the last in-sync log was orphaned, as after a swap of
+disks. Its records are still drained.
+
 Without a partition, the command is for all that have no leader.
 `
 

@@ -154,24 +154,23 @@ func replication(p *metadata.PartitionState, image *metadata.Image) status.Repli
 	return r
 }
 
-// awaited returns the gateways, the card or the records that a partition without a leader waits for.
+// awaited returns the gateways, the card, the records or the command that a partition without a leader waits for.
 func awaited(p *metadata.PartitionState, image *metadata.Image) string {
 	return strings.Join(append(image.NamesOf(p.ELR), awaitedLast(p, image)), " or ")
 }
 
 // awaitedLast is like awaited, for the last in-sync replica alone.
 func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
-	nodes, logs := p.ISR, image.CompleteLogs(p)
+	logs := image.CompleteLogs(p)
 	switch {
 	case logs.Store == "":
 		return "records that the flash of " + strings.Join(image.NamesOf(p.LastISR), ", ") + " lost"
-	case image.IsSetAside(logs): // replicas that are not in touch may have more records than the others
-		nodes = slices.DeleteFunc(slices.Clone(p.Replicas), func(n metadata.NodeID) bool { return !image.Members[n].Fenced })
-		return strings.Join(image.NamesOf(nodes), ", ") + ", or until `cistern site remove NAME`"
+	case image.IsSetAside(logs):
+		return status.AwaitsElection
 	case len(p.ISR) == 0:
 		return "the former card of " + strings.Join(image.NamesOf(p.LastISR), ", ")
 	}
-	return strings.Join(image.NamesOf(nodes), ", ")
+	return strings.Join(image.NamesOf(p.ISR), ", ")
 }
 
 // describeView adds the state of this gateway's replica.

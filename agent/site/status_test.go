@@ -59,7 +59,7 @@ func TestAwaited(t *testing.T) {
 		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}, ELR: []metadata.NodeID{2}}, 0, "g2 or g3"},
 		{empty, 0, "the former card of g1"},
 		{empty, 1, "the former card of g1"},
-		{empty, 2, "g3, or until `cistern site remove NAME`"},
+		{empty, 2, status.AwaitsElection},
 		{metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}}, 0, "records that the flash of g1 lost"},
 	} {
 		m := image.Members[2]

@@ -120,6 +120,9 @@ func warnOfPartitions(h *Health, d *Document) {
 	h.Update(PartitionLeaderless, len(leaderless) > 0, "%s", joinNames(leaderless))
 }
 
+// AwaitsElection is the end of Partition.Awaits if the last in-sync log was orphaned. Only an operator can end that wait.
+const AwaitsElection = "`cistern partitions elect --unclean` (its last in-sync log was orphaned)"
+
 // warnOfReplicas sets and clears the warning about replicas that are out of sync.
 func warnOfReplicas(h *Health, d *Document) {
 	var texts, gateways []string

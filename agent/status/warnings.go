@@ -66,7 +66,7 @@ var (
 	DrainStopped = define("DRAIN_STOPPED", Failing, "the drain of a partition has stopped",
 		"Correct the reason that is named: the drain then goes on by itself. Until then the records are waiting on flash, and other partitions go on.")
 	PartitionLeaderless = define("PARTITION_LEADERLESS", Failing, "a partition has no leader",
-		"Bring back the gateway or card that is named: it may have records that no other gateway has. If it is gone for good, give these records up: `cistern partitions elect --unclean`.")
+		"Bring back the gateway or disk that is named: it may have records that no other gateway has. If it is gone for good, or its log was orphaned, run: `cistern partitions elect --unclean`.")
 	MendingWaits = define("MENDING_WAITS", Failing, "a card lost records, which are not restored yet",
 		"The drain of these partitions waits for the records. To drain without them: `cistern drain skip STREAM/PARTITION --to OFFSET`, with the offset after the last lost record.")
 	SiteForming = define("SITE_FORMING", Failing, "the site is not formed yet",

@@ -97,7 +97,7 @@ func (g *gateway) removeFormerMembers(s *status.Site) {
 }
 
 // electLeaders runs cistern partitions elect --unclean for all partitions without a leader.
-// Their in-sync replicas have left the site.
+// Their in-sync replicas have left the site, or their logs were orphaned.
 func (g *gateway) electLeaders(d *status.Document) error {
 	for _, s := range d.Streams {
 		for _, p := range s.Partitions {
@@ -106,7 +106,9 @@ func (g *gateway) electLeaders(d *status.Document) error {
 			}
 			id := fmt.Sprintf("%s/%d", s.Name, p.Partition)
 			if _, err := g.Run("partitions", "elect", id, "--unclean", "--yes"); err == nil { // after an error, the next call tries again
-				g.w.noteUncleanElection(s.ID(&p))
+				if !strings.HasSuffix(p.Awaits, status.AwaitsElection) { // an orphaned log is drained, so this election excuses no loss
+					g.w.noteUncleanElection(s.ID(&p))
+				}
 				g.w.note("%s has no leader: cistern partitions elect --unclean", id)
 			}
 		}

@@ -46,7 +46,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 		d.releaseDrains(m.ID)
 	}
 	if !known || otherCard {
-		m.StoreSince, m.HasLost = d.img.Index, false
+		m.HasLost = false
 	}
 	m.HasLost, m.Unreplicated = m.HasLost || r.Unclean, max(0, r.Unreplicated)
 	m.SetAside = slices.Clone(r.SetAside[max(0, len(r.SetAside)-metadata.AsideMax):])

@@ -49,35 +49,16 @@ func (d *decider) resumes() {
 	})
 }
 
-// resumer returns the replica that can become the leader of a partition without one and without an eligible replica
-// that is alive, or NoNode.
-//
-// This is the last in-sync replica, if its gateway is alive and has the logs. If these logs were set aside, their
-// records are drained from there, and any replica may lead. resumer then selects the replica with the oldest
-// card, which has the most records. If another replica has records that the leader lacks, its gateway sets its
-// logs aside. A replica on a fenced gateway may have more records, so the partition waits for that gateway, until
-// ReplaceAfter.
+// resumer returns the last in-sync replica of a partition without a leader, if its gateway had another disk meanwhile and now has
+// its complete logs back. Otherwise it returns NoNode: logs that were orphaned, as after a swap of disks, never lead again, and
+// an operator has to elect another replica.
 func (d *decider) resumer(p *metadata.PartitionState) metadata.NodeID {
-	if p.Leader != metadata.NoNode {
+	if p.Leader != metadata.NoNode || len(p.ISR) > 0 {
 		return metadata.NoNode
 	}
-	if len(p.ISR) == 0 {
-		if last := d.img.Members[p.LastISR[0]]; last.Logs().HaveSeen(p.LastLogs) && !last.HasLost && !last.Fenced {
-			return last.ID
-		}
-	}
-	if !d.img.IsSetAside(d.img.CompleteLogs(p)) {
+	last := d.img.Members[p.LastISR[0]]
+	if last.Fenced || last.HasLost || !last.Logs().HaveSeen(p.LastLogs) {
 		return metadata.NoNode
 	}
-	best := metadata.Member{ID: metadata.NoNode}
-	for _, n := range p.Replicas {
-		switch m := d.img.Members[n]; {
-		case d.isGone(n) || m.Fenced && d.img.IsSetAside(m.Logs()):
-		case m.Fenced:
-			return metadata.NoNode
-		case best.ID == metadata.NoNode || m.StoreSince < best.StoreSince:
-			best = m
-		}
-	}
-	return best.ID
+	return last.ID
 }

@@ -49,12 +49,14 @@ type cardSite struct {
 	spare     []*card          // not in any gateway
 	on        map[string]bool  // running gateways
 	confirmed int
+	orphaned  records // that were set aside at an operator's election
 	resumed   int
+	elected   int // by an operator
 	cardCount int // number of cards so far
 }
 
 func newCardSite(t *testing.T, seed uint64) *cardSite {
-	s := &cardSite{site: newSite(t), Rand: rand.New(rand.NewPCG(seed, 0)), names: []string{"a", "b", "c", "d"}, cards: map[string]*card{}, on: map[string]bool{}}
+	s := &cardSite{site: newSite(t), Rand: rand.New(rand.NewPCG(seed, 0)), names: []string{"a", "b", "c", "d"}, cards: map[string]*card{}, on: map[string]bool{}, orphaned: records{}}
 	for _, n := range s.names {
 		s.cards[n] = s.newCard()
 		s.start(n)
@@ -148,12 +150,28 @@ func (s *cardSite) settle(since time.Duration) {
 	s.t.Fatal("changes are still due")
 }
 
-// checkRecords checks that each confirmed record is in the leader's log, or set aside in a gateway.
+// followAdvice elects a leader if the status would recommend it, because the complete logs are set aside.
+func (s *cardSite) followAdvice() {
+	p := s.img.Partition(s0)
+	if p.Leader != metadata.NoNode || !s.img.IsSetAside(s.img.CompleteLogs(p)) {
+		return
+	}
+	i := slices.IndexFunc(p.Replicas, func(n metadata.NodeID) bool { return !s.img.Members[n].Fenced })
+	if i < 0 {
+		return
+	}
+	s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: p.Replicas[i], PartitionEpoch: p.PartitionEpoch, Unclean: true}})
+	s.elected++
+	for _, c := range s.cards {
+		maps.Copy(s.orphaned, c.asideRecords)
+	}
+	s.checkRecords(p.Replicas[i])
+}
+
+// checkRecords checks that each confirmed record is in the leader's log, or was set aside before an operator's election.
 func (s *cardSite) checkRecords(leader metadata.NodeID) {
 	all := maps.Clone(s.cards[s.img.NameOf(leader)].log)
-	for _, c := range s.cards {
-		maps.Copy(all, c.asideRecords)
-	}
+	maps.Copy(all, s.orphaned)
 	for r := 1; r <= s.confirmed; r++ {
 		if !all[r] {
 			s.t.Fatalf("the partition resumed without record %d", r)
@@ -188,10 +206,10 @@ func (s *cardSite) change() {
 	}
 }
 
-// TestResume: a partition without an in-sync replica resumes by itself only if each confirmed record is in the new leader's log
-// or set aside. Otherwise it waits, and then a spare card has the missing logs.
+// TestResume: a partition without an in-sync replica resumes by itself only if each confirmed record is in the new leader's log.
+// The election that the status recommends loses none either. Otherwise it waits, and then a spare card has the missing logs.
 func TestResume(t *testing.T) {
-	resumed, leaderless := 0, 0
+	resumed, elected, leaderless := 0, 0, 0
 	for seed := range uint64(200) {
 		s := newCardSite(t, seed)
 		for range 60 {
@@ -205,6 +223,7 @@ func TestResume(t *testing.T) {
 			}
 			if s.IntN(2) == 0 {
 				s.settle(time.Second)
+				s.followAdvice()
 			}
 			s.confirm()
 		}
@@ -214,7 +233,8 @@ func TestResume(t *testing.T) {
 			}
 		}
 		s.settle(time.Hour)
-		resumed += s.resumed
+		s.followAdvice()
+		resumed, elected = resumed+s.resumed, elected+s.elected
 		if p := s.img.Partition(s0); p.Leader == metadata.NoNode {
 			leaderless++
 			if !slices.ContainsFunc(s.spare, func(c *card) bool { return c.has(s.img.CompleteLogs(p)) }) {
@@ -222,13 +242,13 @@ func TestResume(t *testing.T) {
 			}
 		}
 	}
-	if resumed < 50 || leaderless < 10 {
-		t.Errorf("%d partitions resumed, and %d have no leader; want at least 50 and 10", resumed, leaderless)
+	if resumed < 50 || elected < 10 || leaderless < 10 {
+		t.Errorf("%d partitions resumed, %d needed an election, and %d have no leader; want at least 50, 10 and 10", resumed, elected, leaderless)
 	}
 }
 
 // TestResumeAfterNewCard: the last in-sync gateway gets a new card. The partition waits for the old card. An earlier copy of it
-// is not enough.
+// is not enough, nor is the card in another gateway.
 func TestResumeAfterNewCard(t *testing.T) {
 	for name, c := range map[string]struct {
 		do    func(s *cardSite, last, copied *card)
@@ -237,8 +257,8 @@ func TestResumeAfterNewCard(t *testing.T) {
 	}{
 		"the old card is lost":                                    {do: func(*cardSite, *card, *card) {}},
 		"the old card is in a again":                              {do: func(s *cardSite, last, _ *card) { s.cards["a"] = last }, leads: true},
-		"the old card is in b":                                    {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }, leads: true},
-		"the old card is in b, a is off":                          {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }, leads: true, off: "a"},
+		"the old card is in b":                                    {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }},
+		"the old card is in b, a is off":                          {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }, off: "a"},
 		"an earlier copy is in a":                                 {do: func(s *cardSite, _, copied *card) { s.cards["a"] = copied }},
 		"an earlier copy is in b":                                 {do: func(s *cardSite, _, copied *card) { s.cards["b"] = copied }},
 		"the old card is in a again, b has set its log aside":     {do: func(s *cardSite, last, _ *card) { s.cards["a"], s.cards["b"].owner = last, "" }, leads: true},
@@ -276,9 +296,9 @@ func TestResumeAfterNewCard(t *testing.T) {
 	}
 }
 
-// TestResumeAfterRename: the last in-sync gateway gets another name. It registers as a new gateway, with its logs set aside. The
-// partition resumes without the old name.
-func TestResumeAfterRename(t *testing.T) {
+// TestElectionAfterRename: the last in-sync gateway gets another name. It registers as a new gateway, with its logs set aside. The
+// partition waits for an operator's election.
+func TestElectionAfterRename(t *testing.T) {
 	s := newCardSite(t, 1)
 	s.alterStream("s", func(c *metadata.StreamConfig) { c.MinInsync = 1 }) // so that no replica is eligible
 	s.stop("d")
@@ -295,7 +315,11 @@ func TestResumeAfterRename(t *testing.T) {
 		s.start(n)
 	}
 	s.settle(time.Second)
+	if p := s.img.Partition(s0); p.Leader != metadata.NoNode {
+		t.Fatalf("got %+v, want no leader", p)
+	}
+	s.followAdvice()
 	if p := s.img.Partition(s0); p.Leader == metadata.NoNode {
-		t.Errorf("got %+v, want a leader", p)
+		t.Errorf("after the election: got %+v, want a leader", p)
 	}
 }

@@ -160,7 +160,7 @@ type Elect struct {
 }
 
 // Resume elects a leader for a partition that has none, if no confirmed record gets lost: Node is an
-// eligible leader replica, or the log of the last in-sync replica is back, or was set aside and is drained from there.
+// eligible leader replica, or the log of the last in-sync replica is back. Earlier versions also proposed it when that log was orphaned.
 type Resume struct {
 	Partition      PartitionID
 	PartitionEpoch int32

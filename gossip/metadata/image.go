@@ -42,10 +42,8 @@ type Member struct {
 	// registration from a new loss.
 	Unclean bool
 	// HasLost reports whether the current StoreID was ever registered as Unclean.
-	HasLost bool `msgpack:",omitempty"`
-	// StoreSince is the index of the change that registered StoreID first.
-	StoreSince uint64 `msgpack:",omitempty"`
-	SetAside   []Logs `msgpack:",omitempty"` // see Register
+	HasLost  bool   `msgpack:",omitempty"`
+	SetAside []Logs `msgpack:",omitempty"` // see Register
 	// Unreplicated is the number of undrained records on this gateway that are in no partition of the site: those in its dead-letter
 	// queue, and in orphaned logs that are not adopted. It may be too high. They are lost with its disk.
 	Unreplicated int64 `msgpack:",omitempty"`
