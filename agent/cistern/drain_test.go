@@ -36,7 +36,7 @@ func TestDrainOutput(t *testing.T) {
 	var screen, piped, lines bytes.Buffer
 	await.NoError(t, v.show(&screen, d, true))
 	for _, want := range []string{
-		`^\x1b\[H`, `waiting  9,900 records, 967K; 100 records/s, 9\.8K/s; done in 1m\x1b\[K\n`,
+		`^\x1b\[H`, `waiting  9,900 records, 967K; 100 records/s, 9\.8K/s; done in 1m\x1b\[K\r\n`,
 		`mqtt/0 .* 100 +9\.8K +1m +draining`, `mqtt/1 .* at c`, `\x1b\[J$`,
 	} {
 		if !regexp.MustCompile(want).MatchString(screen.String()) {

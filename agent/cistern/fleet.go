@@ -17,6 +17,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 
 	"cistern/agent/centre"
 	"cistern/agent/config"
@@ -184,25 +185,29 @@ func (f *fleetCommand) repeat(c *cobra.Command, r *fleet.Reader) error {
 	}
 }
 
-// quitOnKey calls quit when the user presses q. It returns a function that restores the terminal.
+// ctrlC is the byte that a terminal in raw mode sends in place of SIGINT.
+const ctrlC = 3
+
+// quitOnKey calls quit when the user presses q or Ctrl-C. It returns a function that restores the terminal.
 func quitOnKey(in io.Reader, quit func()) (restore func()) {
 	f, isFile := in.(*os.File)
 	if !isFile {
 		return func() {}
 	}
-	restore, err := readKeys(f)
+	fd := int(f.Fd())
+	before, err := term.MakeRaw(fd)
 	if err != nil { // not a terminal
 		return func() {}
 	}
 	go func() {
 		for key := make([]byte, 1); ; {
-			if n, err := f.Read(key); err != nil || n == 1 && key[0] == 'q' {
+			if _, err := f.Read(key); err != nil || key[0] == 'q' || key[0] == ctrlC {
 				quit()
 				return
 			}
 		}
 	}()
-	return restore
+	return func() { _ = term.Restore(fd, before) }
 }
 
 // show prints the view. With screen, it overwrites the terminal.
@@ -219,7 +224,7 @@ func (f *fleetCommand) show(w io.Writer, v *fleet.View, screen bool) error {
 	var b strings.Builder
 	showFleet(&b, newColors(w), v, f.wide)
 	if screen {
-		height, width := screenSize(unwrap(w).(*os.File))
+		width, height, _ := term.GetSize(int(unwrap(w).(*os.File).Fd())) // 0 if they are unknown
 		return redraw(w, firstLines(b.String(), height, width))
 	}
 	_, err := io.WriteString(w, b.String())

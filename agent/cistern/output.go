@@ -26,12 +26,7 @@ type colors struct{ enabled bool }
 
 // newColors enables colours if w is a terminal, and NO_COLOR is not set.
 func newColors(w io.Writer) colors {
-	f, isFile := unwrap(w).(*os.File)
-	if !isFile || os.Getenv("NO_COLOR") != "" || os.Getenv("TERM") == "dumb" {
-		return colors{}
-	}
-	info, err := f.Stat()
-	return colors{err == nil && info.Mode()&os.ModeCharDevice != 0}
+	return colors{os.Getenv("NO_COLOR") == "" && onTerminal(w)}
 }
 
 func (c colors) red(s string) string { return c.with("31", s) }

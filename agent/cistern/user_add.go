@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 
 	"cistern/agent/status"
 	"cistern/agent/users"
@@ -145,11 +146,13 @@ func newPassword(c *cobra.Command, generate bool) (string, error) {
 	if generate {
 		return strings.ToLower(rand.Text()), nil
 	}
-	if f, ok := c.InOrStdin().(*os.File); ok && isTerminal(f) {
+	if f, ok := c.InOrStdin().(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		return askPassword(c.Context(), f, c.ErrOrStderr())
 	}
 	return readPassword(bufio.NewReader(io.LimitReader(c.InOrStdin(), passwordLineMax)))
 }
+
+var errEmptyPassword = usageError("type one, write it to stdin, or add --generate", "the password is empty")
 
 func readPassword(r *bufio.Reader) (string, error) {
 	line, err := r.ReadString('\n')
@@ -158,33 +161,36 @@ func readPassword(r *bufio.Reader) (string, error) {
 	}
 	line = strings.TrimRight(line, "\r\n")
 	if line == "" {
-		return "", usageError("type one, write it to stdin, or add --generate", "the password is empty")
+		return "", errEmptyPassword
 	}
 	return line, nil
 }
 
 // askPassword asks for a password twice, to catch typing errors.
 func askPassword(ctx context.Context, terminal *os.File, w io.Writer) (string, error) {
-	restore, err := echoOff(terminal)
+	fd := int(terminal.Fd())
+	before, err := term.GetState(fd)
 	if err != nil {
 		return "", err
 	}
-	defer restore()
 	// A read from a terminal can't be cancelled, so Ctrl-C ends the program here. The terminal has to
 	// show typed characters again before that.
 	defer context.AfterFunc(ctx, func() {
-		restore()
+		_ = term.Restore(fd, before)
 		os.Exit(exitFailed)
 	})()
 	var answers [2]string
-	lines := bufio.NewReader(io.LimitReader(terminal, 2*passwordLineMax))
 	for i, question := range []string{"Password: ", "Again: "} {
 		fmt.Fprint(w, question)
-		answers[i], err = readPassword(lines)
+		typed, err := term.ReadPassword(fd)
 		fmt.Fprintln(w)
 		if err != nil {
 			return "", err
 		}
+		if len(typed) == 0 {
+			return "", errEmptyPassword
+		}
+		answers[i] = string(typed)
 	}
 	if answers[0] != answers[1] {
 		return "", usageError("", "the two passwords differ; nothing was changed")

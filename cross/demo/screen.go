@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"cistern/cross/rig"
+
+	"golang.org/x/term"
 )
 
 // screen prints the demo's output. On a terminal it uses colours, and replaces the line with
@@ -24,9 +26,8 @@ type screen struct {
 const plainInterval = 2 * time.Second
 
 func newScreen(f *os.File) *screen {
-	info, err := f.Stat()
-	terminal := err == nil && info.Mode()&os.ModeCharDevice != 0 &&
-		os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb" && os.Getenv("TERM") != ""
+	isPlain := os.Getenv("NO_COLOR") != "" || os.Getenv("TERM") == "dumb" || os.Getenv("TERM") == ""
+	terminal := !isPlain && term.IsTerminal(int(f.Fd()))
 	return &screen{out: f, terminal: terminal}
 }
 
