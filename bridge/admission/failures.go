@@ -5,29 +5,26 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"cistern/gossip/share"
 )
 
 // Failures counts the connections from each address that ended before the login. If there are too many, further connections
 // from the address are refused for a while.
 type Failures struct {
-	rate, burst float64 // allowed failures per second, and at once
+	perSecond rate.Limit
+	burst     int
 
 	mu   sync.Mutex
-	from map[netip.Addr]*bucket // by share.Network
-}
-
-// bucket has a token for each failure that is allowed.
-type bucket struct {
-	tokens float64
-	at     time.Time
+	from map[netip.Addr]*rate.Limiter // by share.Network; a token for each failure that is allowed
 }
 
 const failuresMax = 4096 // entries in from
 
-// NewFailures returns a Failures that allows rate failures per second from an address, and burst at once.
-func NewFailures(rate, burst int) *Failures {
-	return &Failures{rate: float64(rate), burst: float64(burst), from: map[netip.Addr]*bucket{}}
+// NewFailures returns a Failures that allows perSecond failures per second from an address, and burst at once.
+func NewFailures(perSecond, burst int) *Failures {
+	return &Failures{perSecond: rate.Limit(perSecond), burst: burst, from: map[netip.Addr]*rate.Limiter{}}
 }
 
 // Allows reports whether connections from an address are accepted now.
@@ -35,7 +32,7 @@ func (f *Failures) Allows(a netip.Addr, now time.Time) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	b := f.from[share.Network(a)]
-	return b == nil || f.refill(b, now) >= 1
+	return b == nil || b.TokensAt(now) >= 1
 }
 
 // Add counts a failure.
@@ -48,22 +45,16 @@ func (f *Failures) Add(a netip.Addr, now time.Time) {
 		if len(f.from) >= failuresMax {
 			f.forget(now)
 		}
-		b = &bucket{tokens: f.burst, at: now}
+		b = rate.NewLimiter(f.perSecond, f.burst)
 		f.from[a] = b
 	}
-	b.tokens = max(0, f.refill(b, now)-1)
-}
-
-func (f *Failures) refill(b *bucket, now time.Time) float64 {
-	b.tokens = min(f.burst, b.tokens+now.Sub(b.at).Seconds()*f.rate)
-	b.at = now
-	return b.tokens
+	b.AllowN(now, 1) // without a token the address is rejected already, and gets no debt
 }
 
 // forget removes the full buckets. If that does not make room, it removes all.
 func (f *Failures) forget(now time.Time) {
 	for a, b := range f.from {
-		if f.refill(b, now) >= f.burst {
+		if b.TokensAt(now) >= float64(f.burst) {
 			delete(f.from, a)
 		}
 	}

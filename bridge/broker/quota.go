@@ -21,6 +21,8 @@ const (
 
 // quotas limits the bytes per second of each user, see Listener.ClientBytesPerSecond. As in Kafka (KIP-219), a client that is
 // over its quota gets its answer at once, with the time for which its connection is not read.
+//
+// It is no rate.Limiter, which never grants more than its burst: one request may be larger than that, and has to leave a debt.
 type quotas struct {
 	perSecond int64 // 0: no limit
 

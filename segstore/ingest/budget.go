@@ -18,6 +18,8 @@ import (
 //
 // The allowance is stored in the padding of commits, so a restart does not renew it. Price: it does not grow while the
 // gateway is off. A load that is always above the budget leaves none for a burst.
+//
+// A rate.Limiter would not do: it can neither save and restore its tokens, nor limit its debt.
 type Budget struct {
 	store     *segstore.Store
 	perSecond float64 // bytes

@@ -82,6 +82,7 @@ type throttle struct {
 	firstAck    time.Time     // of the first of them
 	busy        time.Duration // time since then in which more messages were waiting than a burst could take
 
+	// No rate.Limiter: its capacity is a whole number, this one is a fraction that follows the round trip. And a pause resets the tokens.
 	tokens   float64   // messages that the current burst may still take
 	filledAt time.Time // when tokens was last refilled
 	fullAt   time.Time // when a burst last had no room for a message

@@ -83,7 +83,8 @@ func (l *Limiter) charge(c *class, n int) {
 	c.deficit += float64(n) - free
 }
 
-// refill divides the cap's bytes since the last call among the buckets.
+// refill divides the cap's bytes since the last call among the buckets. They are no rate.Limiters, since each one's rate depends on
+// the others, and a batch of any size has to leave a deficit.
 func (l *Limiter) refill(now time.Time) {
 	elapsed := now.Sub(l.refilledAt)
 	l.refilledAt = now
