@@ -10,21 +10,18 @@ import (
 	"cistern/gossip/retry"
 )
 
-const (
-	linesMax = 64 // queued lines of memberlist's log
-	kindsMax = 64 // kinds of lines with a rate limit; see due
-)
+const linesMax = 64 // queued lines of memberlist's log
 
 // lines receives memberlist's log. memberlist often logs while it holds its lock, so
 // Write only queues a line, and drops it if the queue is full.
 type lines struct {
-	log   *slog.Logger
-	queue chan string
-	kinds retry.LogLimit
+	log     *slog.Logger
+	queue   chan string
+	limiter *retry.LogLimiter
 }
 
 func newLines(log *slog.Logger) *lines {
-	return &lines{log: log, queue: make(chan string, linesMax), kinds: retry.LogLimit{KindsMax: kindsMax}}
+	return &lines{log: log, queue: make(chan string, linesMax), limiter: retry.NewLogLimiter(log)}
 }
 
 // Write implements io.Writer. memberlist writes one line per call.
@@ -50,18 +47,13 @@ func (l *lines) logLine(line string) {
 	}
 	text = strings.TrimPrefix(text, "memberlist: ")
 	text, _, _ = strings.Cut(text, " meta:(") // hundreds of numbers follow
-	if (level == "ERR" || level == "ERROR" || level == "WARN") && !strings.Contains(text, "EOF") && l.due(text) {
-		l.log.Warn("gossip: " + text)
+	isProblem := level == "ERR" || level == "ERROR" || level == "WARN"
+	if !isProblem || strings.Contains(text, "EOF") {
+		l.log.Debug("gossip: " + text)
 		return
 	}
-	l.log.Debug("gossip: " + text)
-}
-
-// due reports whether no line of the same kind was logged in the last minute. The
-// kind of a line is its text before the first colon.
-func (l *lines) due(text string) bool {
 	kind, _, _ := strings.Cut(text, ":")
-	return l.kinds.Allows(kind)
+	l.limiter.Log(kind, slog.LevelWarn, "gossip: "+text)
 }
 
 // logChanges logs changes of members and memberlist's lines until end is closed. It also

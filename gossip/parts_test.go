@@ -263,12 +263,6 @@ func TestLines(t *testing.T) {
 	if fmt.Fprint(l, "[DEBUG] memberlist: Stream connection\n"); len(l.queue) != 0 {
 		t.Error("a debug line is queued although the logger drops it")
 	}
-	for i := range 2 * kindsMax {
-		l.due(fmt.Sprint("kind ", i))
-	}
-	if !l.due("kind 0") {
-		t.Errorf("%d kinds are stored, want at most %d", 2*kindsMax, kindsMax)
-	}
 }
 
 // Unauthenticated data changes nothing, and members can still join.

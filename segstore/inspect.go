@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -66,7 +67,7 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 		return nil, err
 	}
 	flash := vfs.NewDryRun(fsys)
-	s := &Store{cfg: cfg, fs: flash, log: cfg.Logger}
+	s := &Store{cfg: cfg, fs: flash, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger)}
 	n := &Inspector{store: s}
 	if _, err := fsys.List(cfg.segmentDir()); err != nil && !n.hasWitness() { // a store that has lost all segments has a witness
 		return nil, fmt.Errorf("%s holds no store: %w", dir, err)

@@ -1,14 +1,12 @@
 package segstore
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
 
@@ -30,10 +28,7 @@ type Loss struct {
 	Dismissed bool    `json:"dismissed,omitempty"`     // see Store.DismissLosses
 }
 
-const (
-	lossesKey = "losses" // in State
-	lossQuiet = time.Minute
-)
+const lossesKey = "losses" // in State
 
 // loss is a Loss as it is stored.
 type loss struct {
@@ -112,13 +107,8 @@ func (l *Log) reportLoss(x loss) {
 	if !isNew {
 		return
 	}
-	level := slog.LevelError
-	if now := s.cfg.Clock.Mono().Milliseconds(); now < s.lossQuiet.Load() {
-		level = slog.LevelDebug // a card that lost one range may have lost a thousand; the status lists them
-	} else {
-		s.lossQuiet.Store(now + lossQuiet.Milliseconds())
-	}
-	s.log.Log(context.Background(), level, "flash lost confirmed records, and there is no other replica", "partition", l.Partition(), "first", x.First, "last", x.Last, "unknownBytes", x.Unknown)
+	const message = "flash lost confirmed records, and there is no other replica"
+	s.limiter.Log(message, slog.LevelError, message, "partition", l.Partition(), "first", x.First, "last", x.Last, "unknownBytes", x.Unknown)
 }
 
 // lostBetween returns how many of the records from one offset up to another are counted as lost.

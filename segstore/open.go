@@ -19,6 +19,7 @@ import (
 
 	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -49,7 +50,7 @@ func Open(cfg Config) (*Store, error) {
 	}
 	began := time.Now()
 	s := &Store{
-		cfg: cfg, fs: cfg.FS, log: cfg.Logger,
+		cfg: cfg, fs: cfg.FS, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger),
 		streams: map[string]metadata.StreamConfig{}, logs: map[metadata.PartitionID]*Log{}, refs: map[uint32]*Log{},
 		segments: map[uint64]*segmentInfo{}, begunSegments: map[uint64]uint32{}, order: make([][]uint64, len(metadata.Lanes)),
 		reclaim:  make(chan struct{}, 1),

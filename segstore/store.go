@@ -124,10 +124,10 @@ type Store struct {
 
 	readFailures readFailures
 
-	alone     atomic.Bool  // see SetWithoutReplicas
-	lossesMu  sync.Mutex   // held while Losses are changed
-	lossesNew atomic.Bool  // some Losses are not durable yet
-	lossQuiet atomic.Int64 // until this time (Clock.Mono, ms) losses are logged at debug level
+	alone     atomic.Bool       // see SetWithoutReplicas
+	lossesMu  sync.Mutex        // held while Losses are changed
+	lossesNew atomic.Bool       // some Losses are not durable yet
+	limiter   *retry.LogLimiter // a disk that lost one range may have lost a thousand; the status lists them
 }
 
 // segmentInfo describes a live segment. It has a few dozen bytes, so

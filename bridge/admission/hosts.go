@@ -9,6 +9,8 @@ import (
 	"os"
 	"slices"
 	"strings"
+
+	"cistern/gossip/retry"
 )
 
 // Hosts has the names under which browsers may reach a listener without TLS. The check stops DNS rebinding: a foreign web
@@ -45,7 +47,7 @@ func hostName(host string) string {
 // Protect returns a handler that answers requests for other names with 403, and logs them. setting names the place where an
 // operator adds a name.
 func (h Hosts) Protect(next http.Handler, setting string, log *slog.Logger) http.Handler {
-	limiter := NewLogLimiter(log)
+	limiter := retry.NewLogLimiter(log)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if h.Allows(r.Host) {
 			next.ServeHTTP(w, r)

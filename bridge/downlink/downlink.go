@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/bridge/admission"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/metadata"
@@ -83,7 +82,7 @@ type Downlink struct {
 	clock       clock
 	stalls      stalls
 	ledgerWork  chan struct{} // has a value when the ledger has to take a step
-	limiter     *admission.LogLimiter
+	limiter     *retry.LogLimiter
 	timeWaited  time.Duration         // see Inbox.AwaitTime
 	diskChecked atomic.Pointer[int64] // the end of the commands stream when the source had first found its position; nil before
 
@@ -97,7 +96,7 @@ type Downlink struct {
 
 // New returns a Downlink, and pins the pending commands in the store. Run and Read have to run.
 func New(c Config) *Downlink {
-	d := &Downlink{c: c, started: time.Now(), claims: newClaims(), ledgerWork: make(chan struct{}, 1), limiter: admission.NewLogLimiter(c.Logger)}
+	d := &Downlink{c: c, started: time.Now(), claims: newClaims(), ledgerWork: make(chan struct{}, 1), limiter: retry.NewLogLimiter(c.Logger)}
 	d.index.topics, d.index.byTopic = map[int64]string{}, map[string][]*entry{}
 	d.clock.work, d.stalls.all = make(chan struct{}, 1), map[string]stalledWrite{}
 	d.followCheckpoint()

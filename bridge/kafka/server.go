@@ -12,7 +12,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/bridge/admission"
 	"cistern/gossip/retry"
 	"cistern/gossip/share"
 )
@@ -80,12 +79,12 @@ type Route struct {
 type Server struct {
 	cfg     ServerConfig
 	routes  map[kmsg.Key]Route
-	limiter *admission.LogLimiter // of warnings that clients can cause
+	limiter *retry.LogLimiter // of warnings that clients can cause
 }
 
 // NewServer returns a server without routes.
 func NewServer(cfg ServerConfig) *Server {
-	return &Server{cfg: cfg, routes: map[kmsg.Key]Route{}, limiter: admission.NewLogLimiter(cfg.Logger)}
+	return &Server{cfg: cfg, routes: map[kmsg.Key]Route{}, limiter: retry.NewLogLimiter(cfg.Logger)}
 }
 
 // Handle adds a route. It must not be called after Serve. It panics for versions that requestLayouts lacks.

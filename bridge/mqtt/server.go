@@ -14,6 +14,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/human"
+	"cistern/gossip/retry"
 	"cistern/gossip/share"
 )
 
@@ -24,7 +25,7 @@ type Server struct {
 	began        time.Time
 	count        *counters
 	log          *slog.Logger
-	limiter      *admission.LogLimiter
+	limiter      *retry.LogLimiter
 	problems     *problemTable
 	failures     *admission.Failures
 	connections  *admission.Table
@@ -66,7 +67,7 @@ func New(config Config) *Server {
 		began:     time.Now(),
 		count:     newCounters(config.Metrics),
 		log:       log,
-		limiter:   admission.NewLogLimiter(log),
+		limiter:   retry.NewLogLimiter(log),
 		problems:  &problemTable{all: map[problemKey]*Problem{}},
 		failures:  admission.NewFailures(limits.FailureRate, limits.FailureBurst),
 		memory:    &memory{max: int64(limits.MemoryBytes)},

@@ -58,7 +58,7 @@ type Port struct {
 	dialer  Dialer
 	ln      *net.TCPListener
 	pending pendingConns
-	recent  retry.LogLimit
+	limiter func() *retry.LogLimiter // made at the first use, since Logger is set after Listen
 	stats   stats
 	links   links
 
@@ -79,8 +79,10 @@ func Listen(addr string, key sitekey.Key, name string, older ...sitekey.Key) (*P
 	if err != nil {
 		return nil, fmt.Errorf("site port: %w", err)
 	}
-	return &Port{dialer: *dialer, ln: ln.(*net.TCPListener), links: links{dialing: map[string]time.Time{}, small: map[string]bool{}},
-		listeners: map[string]*listener{}, conns: map[*conn]struct{}{}}, nil
+	p := &Port{dialer: *dialer, ln: ln.(*net.TCPListener), links: links{dialing: map[string]time.Time{}, small: map[string]bool{}},
+		listeners: map[string]*listener{}, conns: map[*conn]struct{}{}}
+	p.limiter = sync.OnceValue(func() *retry.LogLimiter { return retry.NewLogLimiter(p.log()) })
+	return p, nil
 }
 
 // Addr returns the address that the port listens on.

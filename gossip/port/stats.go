@@ -2,7 +2,6 @@ package port
 
 import (
 	"cmp"
-	"context"
 	"log/slog"
 	"sync/atomic"
 )
@@ -17,9 +16,7 @@ type stats struct {
 
 func (p *Port) log() *slog.Logger { return cmp.Or(p.Logger, slog.Default()) }
 
-// logLimited logs a message at most once in retry.LogInterval.
+// logLimited logs a message through the port's retry.LogLimiter.
 func (p *Port) logLimited(level slog.Level, message string, args ...any) {
-	if p.recent.Allows(message) {
-		p.log().Log(context.Background(), level, message, args...)
-	}
+	p.limiter().Log(message, level, message, args...)
 }

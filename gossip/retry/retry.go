@@ -1,5 +1,5 @@
 // Package retry has the pauses between attempts and between regular checks, and the signals that end them early.
-// HungUp distinguishes closed connections from other failures. LogLimit keeps repeated failures from filling the log.
+// HungUp distinguishes closed connections from other failures. LogLimiter keeps repeated failures from filling the log.
 // Yielder keeps a long computation from delaying other goroutines.
 package retry
 

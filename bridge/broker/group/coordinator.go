@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/bridge/admission"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/retry"
 	"cistern/gossip/share"
@@ -54,7 +53,7 @@ type Coordinator struct {
 	mayReadMore func(user, other string) bool
 	report      func(mqtt.Problem)
 	log         *slog.Logger
-	limiter     *admission.LogLimiter // of warnings that clients can cause
+	limiter     *retry.LogLimiter // of warnings that clients can cause
 
 	mu     sync.Mutex
 	epoch  int32             // of the table's leader, in which groups are valid; notLeading if this gateway does not coordinate
@@ -87,7 +86,7 @@ func New(cfg Config) *Coordinator {
 	}
 	return &Coordinator{table: cfg.Table, users: cfg.Users, mayReadMore: cfg.MayReadMore,
 		report: cfg.Report, limits: newLimits(func(s share.Shortage) { cfg.Report(mqtt.ShareProblem(s)) }),
-		log: cfg.Logger, limiter: admission.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
+		log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
 		wake: make(chan struct{}, 1), queued: make(chan struct{}, 1)}
 }
 

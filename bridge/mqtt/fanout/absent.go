@@ -2,6 +2,7 @@ package fanout
 
 import (
 	"errors"
+	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -13,7 +14,6 @@ import (
 
 const (
 	seekInterval = time.Second // between attempts to open absent partitions
-	warnInterval = time.Minute // see warnWaiting
 )
 
 // absentPartition is a partition that a subscription may match, and that can't be read now. The
@@ -66,18 +66,9 @@ func (f *Fanout) findLogs(ids []metadata.PartitionID) (exist []metadata.Partitio
 	return exist, logs
 }
 
-// warnWaiting logs that a partition can't be read, once in warnInterval.
+// warnWaiting logs that a partition can't be read. Each partition has its own limit.
 func (f *Fanout) warnWaiting(id metadata.PartitionID, err error) {
-	f.mu.Lock()
-	last, isWarned := f.warned[id]
-	isDue := !isWarned || time.Since(last) >= warnInterval
-	if isDue {
-		f.warned[id] = time.Now()
-	}
-	f.mu.Unlock()
-	if isDue {
-		f.c.Logger.Warn("mqtt: subscribers wait for a partition that can't be read now", "partition", id.String(), "error", err)
-	}
+	f.limiter.Log(id.String(), slog.LevelWarn, "mqtt: subscribers wait for a partition that can't be read now", "partition", id.String(), "error", err)
 }
 
 // firstOffsets returns where a new subscription begins in each partition, as in

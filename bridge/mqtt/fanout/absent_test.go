@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -277,7 +278,7 @@ func TestAbsentPartitionIsLoggedEachMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(2)
 		var log bytes.Buffer
-		f.c.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		f.limiter = retry.NewLogLimiter(slog.New(slog.NewTextHandler(&log, nil)))
 		site.setAbsent(0, true)
 		var all []*Reader
 		for range 10 {

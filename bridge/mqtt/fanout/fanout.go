@@ -13,6 +13,7 @@ import (
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -126,16 +127,16 @@ type Fanout struct {
 	searches   searches
 	superseded supersededSet
 	finds      chan struct{} // semaphore for Find
+	limiter    *retry.LogLimiter
 
 	mu         sync.RWMutex
 	tree       tree
 	partitions map[metadata.PartitionID]*partition
 	seeker     seeker
-	warned     map[metadata.PartitionID]time.Time // see warnWaiting
-	shares     map[string]*Share                  // by filter
-	shareLimit share.Limit                        // of shared subscriptions
-	catchUps   int                                // catch-up tails that run now
-	queue      []*partition                       // partitions with readers that wait for a catch-up tail
+	shares     map[string]*Share // by filter
+	shareLimit share.Limit       // of shared subscriptions
+	catchUps   int               // catch-up tails that run now
+	queue      []*partition      // partitions with readers that wait for a catch-up tail
 	running    sync.WaitGroup
 
 	resumeMu sync.Mutex           // taken with a subscriber's lock held; nothing else is locked under it
@@ -154,7 +155,7 @@ func New(c Config) *Fanout {
 	if c.Seconds == nil {
 		c.Seconds = func() int64 { return time.Now().Unix() }
 	}
-	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, warned: map[metadata.PartitionID]time.Time{}, resumed: map[*Reader]struct{}{},
+	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: retry.NewLogLimiter(c.Logger), resumed: map[*Reader]struct{}{},
 		shares: map[string]*Share{}, finds: make(chan struct{}, findsMax), sharesDue: make(chan struct{}, 1),
 		shareLimit: share.Limit{Thing: "shared subscriptions (about 1,000 at a gateway)", Max: sharesBytesMax, Report: c.Report}}
 }

@@ -18,7 +18,6 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"cistern/bridge/admission"
 	"cistern/bridge/mqtt/message"
 	"cistern/gossip/metadata"
 	"cistern/gossip/port"
@@ -51,7 +50,7 @@ type Config struct {
 // Relay sends and receives the unstored messages of one gateway.
 type Relay struct {
 	cfg     Config
-	limiter *admission.LogLimiter
+	limiter *retry.LogLimiter
 	running sync.WaitGroup
 
 	mu     sync.Mutex
@@ -74,7 +73,7 @@ type frame struct {
 
 // New returns a Relay. It sends and receives while Run runs.
 func New(cfg Config) *Relay {
-	return &Relay{cfg: cfg, limiter: admission.NewLogLimiter(cfg.Logger), queues: map[metadata.NodeID]*queue{}}
+	return &Relay{cfg: cfg, limiter: retry.NewLogLimiter(cfg.Logger), queues: map[metadata.NodeID]*queue{}}
 }
 
 // Run receives messages on ln, which must only accept gateways of the site. It returns nil when ctx ends, or the error of ln.

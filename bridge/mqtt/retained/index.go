@@ -22,6 +22,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/human"
 	"cistern/gossip/metadata"
+	"cistern/gossip/retry"
 	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/table"
@@ -71,6 +72,7 @@ type Config struct {
 // Index has the retained messages of all topics. It implements fanout.Retained.
 type Index struct {
 	c       Config
+	limiter *retry.LogLimiter
 	refused *metrics.Counter // messages that are not retained, since the table is full
 	missed  *metrics.Counter // messages that a new subscriber did not get; fanout.Config.Missed is the same counter
 
@@ -82,7 +84,6 @@ type Index struct {
 	topics []string         // of recent, sorted
 	bytes  int              // size of recent
 	limit  share.Limit      // of recent
-	warned time.Time        // when noteProblem has logged last
 
 	problem   string // the last message without room
 	problemAt time.Time
@@ -101,7 +102,8 @@ type Index struct {
 func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
-	i := &Index{c: c, kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
+	i := &Index{c: c, limiter: retry.NewLogLimiter(c.Logger),
+		kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
 		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, unsaved: map[string]value{},
 			ranges: map[metadata.PartitionID]rescuedRange{}, files: rescueFiles{dir: c.RescueDir}},
 		limit:   share.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
@@ -213,12 +215,8 @@ func (i *Index) refuse(topic, why string) {
 
 // noteProblem keeps a message without room for Problem, and logs at most one in a minute. The mutex is held.
 func (i *Index) noteProblem(topic, text string) {
-	now := time.Now()
-	i.problem, i.problemAt = fmt.Sprintf("the message of %.200q %s", topic, text), now
-	if now.Sub(i.warned) >= time.Minute {
-		i.warned = now
-		i.c.Logger.Warn("mqtt: "+i.problem, "refused", i.refused.Get())
-	}
+	i.problem, i.problemAt = fmt.Sprintf("the message of %.200q %s", topic, text), time.Now()
+	i.limiter.Log("no room", slog.LevelWarn, "mqtt: "+i.problem, "refused", i.refused.Get())
 }
 
 // problemShown is how long Problem returns a message. Devices may publish their retained messages rarely.

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/admission"
 	"cistern/bridge/certs"
 	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
@@ -59,8 +58,8 @@ type Source struct {
 	echoes   echoes
 	attached sync.Mutex // held while a connection runs
 
-	hadSession bool                  // whether the source was connected before; used by one connection at a time
-	rejected   *admission.LogLimiter // for messages that can't be stored
+	hadSession bool              // whether the source was connected before; used by one connection at a time
+	rejected   *retry.LogLimiter // for messages that can't be stored
 }
 
 // timing has the timeouts and intervals of a source. Tests change them.
@@ -118,7 +117,7 @@ func newSource(config Config, router Router, appender Appender, log *slog.Logger
 		retained: func(string) (*message.Message, bool) { return nil, false },
 		toLocal:  config.Topics.ToLocal(), toRemote: config.Topics.ToRemote(), subscriptions: subscriptionsOf(config.Topics),
 	}
-	s.rejected = admission.NewLogLimiter(s.log)
+	s.rejected = retry.NewLogLimiter(s.log)
 	s.state.status = Status{URL: config.URL}
 	return s
 }

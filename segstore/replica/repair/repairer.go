@@ -117,6 +117,7 @@ type Config struct {
 // Repairer fetches records that flash lost here from other replicas, one range after the other.
 type Repairer struct {
 	cfg      Config
+	limiter  *retry.LogLimiter
 	wake     chan struct{}
 	repaired atomic.Int64 // records
 	scrubbed atomic.Int64 // bytes
@@ -124,13 +125,12 @@ type Repairer struct {
 	mu       sync.Mutex // guards the fields below, and those of each loss
 	losses   map[lossKey]*loss
 	silent   map[metadata.NodeID]time.Duration // gateways that did not answer, and until when they get no requests
-	logged   time.Duration                     // when a loss was logged last
 	watchers retry.Watchers
 }
 
 // New returns a Repairer. It fetches records while Run runs.
 func New(cfg Config) *Repairer {
-	return &Repairer{cfg: cfg, wake: make(chan struct{}, 1), losses: map[lossKey]*loss{}, silent: map[metadata.NodeID]time.Duration{}}
+	return &Repairer{cfg: cfg, limiter: retry.NewLogLimiter(cfg.Logger), wake: make(chan struct{}, 1), losses: map[lossKey]*loss{}, silent: map[metadata.NodeID]time.Duration{}}
 }
 
 // Repair starts to fetch records that flash lost here from another replica, and returns their state. It
@@ -312,7 +312,7 @@ func (r *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
 	e.nowhere = nowhere
 	r.repaired.Add(got.kept)
 	if got.kept > 0 {
-		r.log(now, e, "flash lost records here, and they were fetched from another gateway", "records", got.kept)
+		r.log(e, "flash lost records here, and they were fetched from another gateway", "records", got.kept)
 	}
 	rest := e
 	if got.readable > 0 && got.err != nil { // the rest becomes a separate loss
@@ -333,7 +333,7 @@ func (r *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
 func (r *Repairer) delay(e *loss, got piece) (readable bool) {
 	now := r.cfg.Now()
 	if !e.same(got.blocked) {
-		r.log(now, e, "flash lost records here, and they are not restored yet", "error", got.err)
+		r.log(e, "flash lost records here, and they are not restored yet", "error", got.err)
 	}
 	e.blocked, e.due = got.blocked, now+e.backoff.NextExact()
 	if got.inMemory { // memory has only the last fetched piece of a log, so other ranges are forgotten
@@ -343,12 +343,7 @@ func (r *Repairer) delay(e *loss, got piece) (readable bool) {
 	return got.inMemory
 }
 
-// log logs one loss a minute as a warning, and the others as debug messages: a card may have
-// thousands. The status lists them all. r.mu is held.
-func (r *Repairer) log(now time.Duration, e *loss, message string, attrs ...any) {
-	level := slog.LevelDebug
-	if r.logged == 0 || now-r.logged >= time.Minute {
-		r.logged, level = now, slog.LevelWarn
-	}
-	r.cfg.Logger.Log(context.Background(), level, message, append(attrs, "partition", e.id, "first", e.first, "last", e.last)...)
+// log logs a loss through the limiter: a disk may have thousands, and the status lists them all.
+func (r *Repairer) log(e *loss, message string, attrs ...any) {
+	r.limiter.Warn(message, append(attrs, "partition", e.id, "first", e.first, "last", e.last)...)
 }
