@@ -7,20 +7,25 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"io"
 	"os"
 	"unicode/utf16"
 )
 
 // Read returns the text of a file in UTF-8: see Plain. It refuses files of more than bytesMax bytes.
 func Read(path string, bytesMax int64) ([]byte, error) {
-	info, err := os.Stat(path)
+	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	if info.Size() > bytesMax {
+	defer f.Close()
+	if info, err := f.Stat(); err == nil && info.Size() > bytesMax {
 		return nil, fmt.Errorf("%s has %d bytes; at most %d are allowed", path, info.Size(), bytesMax)
 	}
-	text, err := os.ReadFile(path)
+	text, err := io.ReadAll(io.LimitReader(f, bytesMax+1)) // pipes and devices have no size
+	if int64(len(text)) > bytesMax {
+		return nil, fmt.Errorf("%s has more than the %d bytes that are allowed", path, bytesMax)
+	}
 	return Plain(text), err
 }
 

@@ -33,6 +33,9 @@ func TestRead(t *testing.T) {
 	if _, err := Read(path, 100); err == nil {
 		t.Error("Read accepted a file that is too large")
 	}
+	if _, err := Read("/dev/zero", 100); err == nil {
+		t.Error("Read accepted a file without an end")
+	}
 }
 
 func TestWatch(t *testing.T) {
