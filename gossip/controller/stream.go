@@ -110,7 +110,7 @@ func validStream(c metadata.StreamConfig) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
-	isOfSite := strings.HasPrefix(c.Name, metadata.TablePrefix) || metadata.IsAdopted(c.Name)
+	isOfSite := strings.HasPrefix(c.Name, metadata.TablePrefix) || metadata.IsAdopted(c.Name) || c.Name == metadata.AuditStream
 	switch {
 	case metadata.IsReserved(c.Name) && !isOfSite:
 		return fmt.Errorf("stream %q: names that begin with %s are the gateway's own", c.Name, metadata.ReservedPrefix)

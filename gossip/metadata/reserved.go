@@ -4,10 +4,11 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // ReservedPrefix begins the names of internal streams, which no configuration may use. Each gateway
-// has its own, except for tables, which belong to the site.
+// has its own, except for tables and the audit log, which belong to the site.
 const ReservedPrefix = "cistern."
 
 // Streams that belong to another stream, whose name follows the prefix.
@@ -33,6 +34,9 @@ const (
 	// StatusStream has the reports of the gateways of a site in the last day. Each gateway has its own, which is never
 	// drained. At the centre, the topic with this name has the latest report of each gateway: see agent/status.Report.
 	StatusStream = ReservedPrefix + "status"
+	// AuditStream is the audit log: see agent/audit. It belongs to the site, and is the only internal stream that a configuration may
+	// declare.
+	AuditStream = ReservedPrefix + "audit"
 
 	foreignDigits = 8
 	// reservedRoom is the number of bytes by which a reserved name may exceed StreamNameMax.
@@ -44,6 +48,14 @@ const (
 	OrdersStream   = "cistern-orders"   // messages from the centre for devices; never drained
 	ReceiptsStream = "cistern-receipts" // answers to their senders
 )
+
+// AuditStreamConfig returns the defaults of AuditStream. It is not drained, since a topic that nobody has asked for would stop the
+// drain at most upstreams.
+func AuditStreamConfig() StreamConfig {
+	c := DefaultStreamConfig(AuditStream)
+	c.SiteOnly, c.RetentionTime, c.RetentionBytes = true, 365*24*time.Hour, 16<<20
+	return c
+}
 
 // IsOfDownlink reports whether name is OrdersStream or ReceiptsStream.
 func IsOfDownlink(name string) bool { return name == OrdersStream || name == ReceiptsStream }
