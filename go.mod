@@ -33,6 +33,8 @@ require (
 	periph.io/x/host/v3 v3.8.5
 )
 
+require github.com/aymanbagabas/go-udiff v0.4.2
+
 require (
 	github.com/jonboulle/clockwork v0.4.0 // indirect
 	github.com/russross/blackfriday/v2 v2.1.0 // indirect

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	paho "github.com/eclipse/paho.mqtt.golang"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"cistern/agent/config"
 	"cistern/agent/status"
@@ -85,4 +87,41 @@ func TestAccessOnSite(t *testing.T) {
 	if !a.users.Account("eve").IsRemoved || !slices.ContainsFunc(a.Status().MQTT.Problems, func(p mqtt.Problem) bool { return p.Kind == mqtt.AccessEnded }) {
 		t.Errorf("got %+v and the problems %+v, want a removed user", a.users.Account("eve"), a.Status().MQTT.Problems)
 	}
+}
+
+// Listeners on loopback need no user. But once there are users, nobody gets the permissions of one without its password.
+func TestNamesNeedPasswordsOnceThereAreUsers(t *testing.T) {
+	t.Parallel()
+	var addresses [2][2]string // MQTT and Kafka
+	a := runTwo(t, func(i int, c *config.Config) {
+		addresses[i] = [2]string{porttest.Reserve(t), porttest.Reserve(t)}
+		c.MQTT.Listeners, c.Kafka.Address = []mqtt.Listener{{Address: addresses[i][0]}}, addresses[i][1]
+	})[0]
+	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the MQTT server")
+	expect := func(user, password string, want bool) {
+		t.Helper()
+		c := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + addresses[0][0]).SetUsername(user).SetPassword(password).SetProtocolVersion(4))
+		defer c.Disconnect(0)
+		if token := c.Connect(); token.Wait() && (token.Error() == nil) != want {
+			t.Errorf("MQTT, %q with %q: got %v, want a connection: %t", user, password, token.Error(), want)
+		}
+		if user == "" {
+			return
+		}
+		k, err := kgo.NewClient(kgo.SeedBrokers(addresses[0][1]), kgo.SASL(plain.Auth{User: user, Pass: password}.AsMechanism()))
+		await.NoError(t, err)
+		defer k.Close()
+		if want {
+			await.True(t, func() bool { return k.Ping(t.Context()) == nil }, "a Kafka login of %s", user)
+		} else if k.Ping(await.Context(t)) == nil {
+			t.Errorf("Kafka accepts %q with %q", user, password)
+		}
+	}
+	expect("admin", "any", true)
+	hash, _ := users.Hash("secret", true)
+	await.NoError(t, a.userStore.Put(await.Context(t), users.Change{Name: "admin", Value: hash}))
+	await.True(t, func() bool { return a.users.Has("admin") }, "the user")
+	expect("admin", "any", false)
+	expect("admin", "secret", true)
+	expect("", "", true)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/agent/audit"
 	"cistern/agent/bundle"
 	"cistern/agent/centre"
 	"cistern/agent/clock"
@@ -56,30 +57,32 @@ type Agent struct {
 	heartbeat      process.Heartbeat
 
 	// The parts, in the order in which open makes them.
-	store       *segstore.Store
-	flashShares *share.Flash
-	relay       *relay.Relay // nil on a standalone gateway
-	instanceID  string       // see newInstanceID
-	dataDisk    board.Disk   // at the start
-	site        *site.Site   // a site of one without [site]
-	bootTimes   *clock.BootTimes
-	budget      *ingest.Budget      // nil without a write budget
-	ingest      *ingest.Accumulator // for the streams of the site
-	ownIngest   *ingest.Accumulator // for streams that only this gateway has
-	refused     *refusedLog
-	tables      tables
-	retained    *retained.Index
-	caughtUp    chan struct{}   // see runRetained
-	settings    *trial.Settings // nil without settingsFolder
-	updates     *trial.Updates  // nil if the gateway does not run from the Debian package
-	userStore   *users.Store
-	users       *users.Verifier         // of MQTT and Kafka clients
-	acls        map[string]*access.File // by path, see config.MQTT.ACLFiles
-	kafka       kafkaServer
-	outbox      *centre.Outbox
-	downlink    *downlink.Downlink
-	reporter    *report.Reporter
-	status      *status.Server
+	store        *segstore.Store
+	flashShares  *share.Flash
+	relay        *relay.Relay // nil on a standalone gateway
+	instanceID   string       // see newInstanceID
+	dataDisk     board.Disk   // at the start
+	site         *site.Site   // a site of one without [site]
+	bootTimes    *clock.BootTimes
+	budget       *ingest.Budget      // nil without a write budget
+	ingest       *ingest.Accumulator // for the streams of the site
+	ownIngest    *ingest.Accumulator // for streams that only this gateway has
+	refused      *refusedLog
+	audit        *audit.Log
+	auditedFiles *audit.FileWatch
+	tables       tables
+	retained     *retained.Index
+	caughtUp     chan struct{}   // see runRetained
+	settings     *trial.Settings // nil without settingsFolder
+	updates      *trial.Updates  // nil if the gateway does not run from the Debian package
+	userStore    *users.Store
+	users        *users.Verifier         // of MQTT and Kafka clients
+	acls         map[string]*access.File // by path, see config.MQTT.ACLFiles
+	kafka        kafkaServer
+	outbox       *centre.Outbox
+	downlink     *downlink.Downlink
+	reporter     *report.Reporter
+	status       *status.Server
 
 	// serve makes these, mqtt last. Other goroutines read them only when mqtt has a server.
 	routing  routing

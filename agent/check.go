@@ -19,6 +19,7 @@ import (
 	"cistern/agent/owner"
 	"cistern/agent/report"
 	"cistern/agent/site"
+	"cistern/agent/status"
 	"cistern/agent/users"
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/preflight"
@@ -50,7 +51,10 @@ func Check(c config.Config) (warnings []string, err error) {
 	if warning := report.ZoneWarning(&c.Uplink); warning != "" {
 		warnings = append(warnings, warning)
 	}
-	warnings = slices.Concat(warnings, site.FloatingWarnings(&c), exposedFiles(&c), c.Ignored())
+	warnings = slices.Concat(warnings, site.FloatingWarnings(&c), exposedFiles(&c))
+	if ignored := c.Ignored(); len(ignored) > 0 {
+		warnings = append(warnings, status.OptionsIgnored.Warning().Title+": "+strings.Join(ignored, ", "))
+	}
 	if _, err := openACLs(&c.MQTT); err != nil {
 		return nil, err
 	}

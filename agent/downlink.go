@@ -9,7 +9,6 @@ import (
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/bridge/downlink"
-	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
 )
@@ -93,29 +92,19 @@ func (a *Agent) answer(ctx context.Context, topic string, payload []byte) ([]byt
 	return a.settings.TakeOrder(ctx, payload)
 }
 
-// connectionsTimeout limits the wait for the status of the other gateways.
-const connectionsTimeout = 2 * time.Second
+// documentsTimeout limits the wait for the status of the other gateways.
+const documentsTimeout = 2 * time.Second
 
-// connections implements trial.Gateway.Connections.
-func (a *Agent) connections(ctx context.Context) (c settings.Connections) {
-	ctx, cancel := context.WithTimeout(ctx, connectionsTimeout)
+// documents implements trial.Gateway.Documents.
+func (a *Agent) documents(ctx context.Context) []*status.Document {
+	ctx, cancel := context.WithTimeout(ctx, documentsTimeout)
 	defer cancel()
 	all := []*status.Document{a.reporter.Status()}
 	others := all[0].Site.Names(func(m *status.Member) bool { return !m.Self && m.State == status.MemberAlive })
 	for _, reply := range status.Ask(a.site, others, func(c *status.Client) (*status.Document, error) { return c.Status(ctx) }) {
-		if reply.Err == nil {
+		if reply.Err == nil && reply.Answer != nil {
 			all = append(all, reply.Answer)
 		}
 	}
-	for _, d := range all {
-		c.HasDevices = c.HasDevices || d.MQTT.Clients > 0
-		c.ReadsOrders = c.ReadsOrders || d.Downlink != nil && d.Downlink.IsReading
-		for _, s := range d.Streams {
-			for _, p := range s.Partitions {
-				c.IsStopped = c.IsStopped || p.State == drain.StateStopped
-				c.IsStuck = c.IsStuck || p.Backlog.Records > 0 && slices.Contains([]string{drain.StateConnecting, drain.StateRetrying, drain.StateStopped}, p.State)
-			}
-		}
-	}
-	return c
+	return all
 }

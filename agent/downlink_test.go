@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -370,7 +371,7 @@ func TestCommandsThatAreRejected(t *testing.T) {
 
 	// No one on site can write to the Kafka topics of receipts, of this site or another.
 	for _, stream := range []string{receiptsTopic, receiptsTopic + "-9"} {
-		if err := a.createStream(t.Context(), metadata.DefaultStreamConfig(stream)); !errors.Is(err, metadata.ErrNotAllowed) {
+		if err := a.createStream(t.Context(), metadata.DefaultStreamConfig(stream), "", netip.Addr{}); !errors.Is(err, metadata.ErrNotAllowed) {
 			t.Errorf("a Kafka client creates the stream %s: got %v, want ErrNotAllowed", stream, err)
 		}
 	}
@@ -962,7 +963,7 @@ func TestLimitedUpstreamWithFixedTopic(t *testing.T) {
 	if len(records) != 1 || string(records[0].Key) != "press/speed" {
 		t.Errorf("got %d records in the fixed topic, want only that of the device", len(records))
 	}
-	if err := a.createStream(t.Context(), metadata.DefaultStreamConfig("second")); !errors.Is(err, metadata.ErrNotAllowed) {
+	if err := a.createStream(t.Context(), metadata.DefaultStreamConfig("second"), "", netip.Addr{}); !errors.Is(err, metadata.ErrNotAllowed) {
 		t.Errorf("a second stream for a Kafka client: got %v, want ErrNotAllowed", err)
 	}
 }

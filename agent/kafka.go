@@ -45,7 +45,7 @@ func (a *Agent) openKafka() error {
 	if a.config.KafkaHasUsers() {
 		c.Auth = a.users
 	}
-	c.Accounts = a.users.Account
+	c.Accounts, c.LateAuth = a.users.Account, a.verifierIfUsers
 	if path := a.config.MQTT.ACLFile; path != "" {
 		c.Access = a.acls[path]
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"cistern/agent/config"
+	"cistern/agent/process"
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/agent/users"
@@ -20,14 +21,23 @@ func (a *Agent) openUsers() (err error) {
 	}
 	a.userStore, err = users.OpenStore(users.Config{
 		Data: a.config.Gateway.Data, PasswordFile: m.PasswordFile, Site: a.config.Gateway.Site, Operators: a.config.Site.OperatorKeys(),
-		SiteID: a.site.ID, CheckMajority: a.site.CheckMajority, OnImport: func(set, removed []string) {}, Logger: a.log,
+		SiteID: a.site.ID, CheckMajority: a.site.CheckMajority, OnImport: a.auditImport, Logger: a.log,
 	}, a.openTable)
 	if err != nil {
 		return err
 	}
 	a.users = users.NewVerifier(a.userStore)
-	a.users.SaltKey = a.site.SaltKey
+	a.users.OnBusy(process.ShareProcessor)
+	a.users.SaltKey, a.users.CaughtUp = a.site.SaltKey, a.caughtUp
 	return nil
+}
+
+// verifierIfUsers implements mqtt.Config.LateAuth.
+func (a *Agent) verifierIfUsers() mqtt.Authenticator {
+	if a.userStore.IsEmpty() {
+		return nil
+	}
+	return a.users
 }
 
 // handleUsers lets a server carry out the admin requests for users.

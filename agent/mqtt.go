@@ -48,7 +48,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 			a.log.Info("mqtt: devices need a user, and there is none yet: `cistern user add NAME` adds one")
 		}
 	}
-	c.Accounts = a.users.Account
+	c.Accounts, c.LateAuth = a.users.Account, a.verifierIfUsers
 	if m.ACLFile != "" {
 		c.Access = a.acls[m.ACLFile]
 	}

@@ -1,11 +1,13 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/agent/backup"
 	"cistern/agent/centre"
 	"cistern/agent/clock"
 	"cistern/agent/config"
@@ -69,6 +71,7 @@ func (a *Agent) openSite() (err error) {
 			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.reporter.IsDrainStopped(), Quarantined: a.outbox.Quarantined()}
 		},
 		Revision:      func() int64 { return a.settings.Revision() },
+		OnInvited:     a.auditInvited,
 		UnsignedUsers: func() (old, ignored []string) { return a.userStore.Unsigned() },
 		IsChanging:    func() bool { return a.settings.IsChanging() },
 	})
@@ -100,7 +103,8 @@ func (a *Agent) openIngest() error {
 
 func (a *Agent) openTrials() error {
 	g := trial.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, IsListening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
-		Now: a.reliableTime, Connections: a.connections}
+		Now: a.reliableTime, Documents: a.documents, Audit: a.audit.Add}
+	g.RecentTopics = func(ctx context.Context) map[string]string { return a.tailSource().RecentTopics(ctx) }
 	if a.hasPeers() {
 		g.Site = a.site
 	}
@@ -109,6 +113,10 @@ func (a *Agent) openTrials() error {
 	}
 	a.updates = trial.NewUpdates(g)
 	return nil
+}
+
+func (a *Agent) tailSource() *tail.Source {
+	return &tail.Source{Store: a.store, SiteStreams: a.siteStreams, Log: a.findLog, Quarantine: a.outbox.TailQuarantine}
 }
 
 // newOutbox returns the outbox of this gateway. It opens nothing yet.
@@ -131,7 +139,7 @@ func (a *Agent) openReporter() error {
 		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
 		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.ownIngest, Flash: a.flashShares, Budget: a.budget,
 		Outbox: a.outbox, Poster: a.outbox.Poster(), Logins: &a.logins, Retained: a.retained, Kafka: a.kafka.Server, Settings: a.settings.Describe,
-		Downlink: a.downlinkStatus, Incidents: a.incidents, OpenError: a.site.ReplicaError,
+		Downlink: a.downlinkStatus, Incidents: a.incidents, OpenError: a.site.ReplicaError, AuditError: a.audit.Problem,
 		Servers: func() *report.Servers {
 			server := a.mqtt.Load()
 			if server == nil {
@@ -168,11 +176,11 @@ func (a *Agent) openStatus() error {
 	}
 	reports := a.reporter.Reports
 	s.Gateway, s.Sets, s.Bundle, s.Log = a.otherGateway, []*metrics.Set{a.metrics}, a.bundleParts(), a.log
-	s.Page, s.ReportEvery = page.Handler(reports), reports.Interval()
+	s.Page, s.ReportEvery, s.Audit = page.Handler(reports), reports.Interval(), a.audit
 	s.Gatherer = struct {
 		*report.Reporter
 		*tail.Source
-	}{a.reporter, &tail.Source{Store: a.store, SiteStreams: a.siteStreams, Log: a.findLog, Quarantine: a.outbox.TailQuarantine}}
+	}{a.reporter, a.tailSource()}
 	s.Transfer = struct {
 		*centre.Outbox
 		*export.Destination
@@ -188,6 +196,8 @@ func (a *Agent) openStatus() error {
 	}
 	if a.settings != nil {
 		a.settings.HandleOrders(s)
+		status.GetBackup.Handle(s, a.backup)
+		status.PrepareRestore.Handle(s, a.backup)
 	}
 	if a.updates != nil {
 		a.updates.HandleOrders(s)
@@ -202,4 +212,12 @@ func (a *Agent) otherGateway(name string) (*status.Client, error) {
 		return nil, nil
 	}
 	return a.site.Client(name)
+}
+
+// backup carries out status.GetBackup.
+func (a *Agent) backup(context.Context, struct{}) (*backup.Backup, error) {
+	if trial := a.settingsFolder.State().Trial; trial != nil {
+		return nil, fmt.Errorf("revision %d of the site config is being rolled out: try again when it is committed or rolled back", trial.Revision)
+	}
+	return backup.New(&a.config.Gateway, a.settingsFolder.Layers(), a.userStore.List(true))
 }

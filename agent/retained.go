@@ -15,12 +15,13 @@ import (
 // the retained messages that it has.
 const catchUpTimeout = 5 * time.Second
 
-// runRetained closes caughtUp when the table of retained messages is up to date, and then runs their index. With an older
+// runRetained closes caughtUp when users and retained messages are up to date, and then runs the index of the latter. With an older
 // table, the index would take records that retention has deleted since for lost ones.
 func (a *Agent) runRetained(ctx context.Context) error {
 	if a.hasPeers() {
 		catchUp, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		_ = a.tables.lastValues.AwaitCaughtUp(catchUp)
+		_ = a.userStore.AwaitCaughtUp(catchUp)
 		cancel()
 	}
 	close(a.caughtUp)

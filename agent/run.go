@@ -52,9 +52,6 @@ func (a *Agent) run(ctx context.Context) error {
 	process.LimitMemory(a.config.Internal.MemoryLimit)
 	a.log.Info("cistern starts", "version", a.version, "name", a.config.Gateway.Name, "site", a.config.Gateway.Site,
 		"data", a.config.Gateway.Data, "pid", os.Getpid())
-	for _, line := range a.config.Ignored() {
-		a.log.Warn(line)
-	}
 	a.heartbeat.Expect(process.OpenMax, "the start")
 	if err := a.open(); err != nil {
 		return errors.Join(err, a.close())
@@ -94,6 +91,7 @@ func (a *Agent) open() error {
 		a.prepareContainer,
 		a.openBootTimes,
 		a.openIngest,
+		a.openAudit,
 		a.openTables,
 		a.openTrials,
 		a.openUsers,
@@ -170,6 +168,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	parts.start("command reader", a.site.WhileMember(a.downlink.Read))
 	parts.start("commands", func(ctx context.Context) error { return a.downlink.Run(ctx, server) })
 	parts.start("sessions", a.sessions.Run)
+	parts.start("audit log", a.audit.Run)
 	parts.start("users", a.userStore.Run)
 	if a.hasPeers() {
 		parts.start("floating address", a.site.Floating.Run) // it stops after the MQTT server, so that devices get the end of their connections
@@ -201,6 +200,7 @@ const watchInterval = 5 * time.Second
 func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.outbox.Poll()
+		a.auditedFiles.Poll()
 		a.flashShares.Measure()
 		a.reporter.Poll()
 		a.heartbeat.Progress(process.PartWatch)

@@ -51,7 +51,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	parts.cancel("settings", "status", "mqtt", "kafka", "external brokers", "command reader", "reports") // no more records come in
 	var errs []error
 	stopServers := func() error {
-		return parts.stop(limits.part, "external brokers", "mqtt", "floating address", "relay", "kafka", "sessions", "command reader", "commands", "retained messages", "reports")
+		return parts.stop(limits.part, "external brokers", "mqtt", "floating address", "relay", "kafka", "sessions", "command reader", "commands", "retained messages", "reports", "users", "audit log")
 	}
 	commit := func() error {
 		return within(limits.commit, "the last commit", func() error { a.closeIngest(); return nil })

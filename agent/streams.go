@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 
+	"cistern/agent/audit"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -43,8 +45,15 @@ func (a *Agent) findLog(p metadata.PartitionID) (fanout.Log, error) {
 	return log, err
 }
 
-// createStream creates a stream for a Kafka client.
-func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig) error {
+// createStream implements broker.Config.CreateStream.
+func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig, user string, from netip.Addr) (err error) {
+	record := audit.Record{Via: audit.ViaKafka, Who: audit.Anonymous, From: from.String(), Action: "stream.create"}
+	if user != "" {
+		record.Who = "user " + user
+	}
+	ctx, finish := a.audit.Begin(ctx, record)
+	audit.SetDetails(ctx, map[string]string{"stream": c.Name})
+	defer func() { finish(audit.ResultOf(err)) }()
 	if a.config.Uplink.HasFixedTopic() && c.Drains() {
 		topic := a.config.Uplink.Kafka.Topic
 		return fmt.Errorf("%w: topic = %q in the gateway's [uplink.kafka] is for one stream: use topic = %q, or declare a [[stream]] with drain = false",

@@ -31,9 +31,8 @@ func has(d *status.Document, code status.Code) bool {
 	return slices.ContainsFunc(d.Health, func(a status.ActiveWarning) bool { return a.Code == code })
 }
 
-// The agent passes a package to the installer, and has warnings for its trial and its rollback.
-func TestUpdateWarnings(t *testing.T) {
-	dir, verdict := t.TempDir(), make(chan string, 1)
+// signedPackage writes keys for upgrades to dir, and returns a package of version 1.1.
+func signedPackage(t *testing.T, dir string) (content []byte, signature string) {
 	path := filepath.Join(dir, "p.deb")
 	updatetest.WritePackage(t, path, "1.1", "arm64")
 	keysErr := update.WriteKeys(dir)
@@ -44,6 +43,13 @@ func TestUpdateWarnings(t *testing.T) {
 	if err := errors.Join(keysErr, signErr, readErr); err != nil {
 		t.Fatal(err)
 	}
+	return content, signature
+}
+
+// The agent passes a package to the installer, and has warnings for its trial and its rollback.
+func TestUpdateWarnings(t *testing.T) {
+	dir, verdict := t.TempDir(), make(chan string, 1)
+	content, signature := signedPackage(t, dir)
 	t.Setenv(update.RootEnv, string(updatetest.Start(t, "1.0", dir, func(string) string { return <-verdict })))
 	t.Cleanup(func() { close(verdict) })
 	c := startClient(t, newAgent(t, ""))
@@ -77,5 +83,45 @@ func TestUpdateWarnings(t *testing.T) {
 		}
 		verdict <- attempt.why
 		awaitWarnings(attempt.want)
+	}
+}
+
+// A new version is not ready while the drain that worked before the upgrade is stopped.
+func TestUpgradeChecksTheDrain(t *testing.T) {
+	dir, verdict := t.TempDir(), make(chan string)
+	content, signature := signedPackage(t, dir)
+	t.Setenv(update.RootEnv, string(updatetest.Start(t, "1.0", dir, func(string) string { return <-verdict })))
+	t.Cleanup(func() { close(verdict) })
+	g := newMoveTest(t).newGateway()
+	g.config.Site, g.config.Uplink.Kafka.CreateTopics, g.config.Status.Report = g.noSite, false, 0
+	g.startCentre()
+	socket, err := g.config.SocketPath()
+	await.NoError(t, err)
+	c, ctx := status.NewClient(socket), await.Context(t)
+
+	a, stop := g.start()
+	g.publish(a, 1)
+	await.True(t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "the record to be drained")
+	await.NoError(t, c.SendUpdate(ctx, bytes.NewReader(content), int64(len(content)), signature))
+	await.NoError(t, status.InstallUpdate.Send(ctx, c, status.InstallOrder{Version: "1.1"}))
+	await.True(t, func() bool { return a.updates.Last().Result == update.Trying }, "the installer to begin")
+	stop()
+
+	for _, run := range [][2]string{{"missing.{stream}", "the drain of mqtt/0 is stopped"}, {"{stream}", ""}} { // like a broken version, and a good one
+		g.config.Uplink.Kafka.Topic = run[0]
+		a, stop = g.start()
+		g.publish(a, 1)
+		await.True(t, func() bool {
+			s, err := status.GetUpdateState.Send(ctx, c)
+			if err != nil {
+				return false
+			}
+			missing := strings.Join(s.Missing, "; ")
+			if missing == "" && run[1] != "" {
+				t.Fatal("a version that does not drain is ready")
+			}
+			return strings.HasPrefix(missing, run[1]) && (missing == "") == (run[1] == "")
+		}, "the result %q", run[1])
+		stop()
 	}
 }

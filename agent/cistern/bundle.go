@@ -187,7 +187,7 @@ func stoppedParts(gateway *gatewayFlags, reason error, progress func(percent int
 	add := func(name, content string, timeout time.Duration, get func(w io.Writer) error) {
 		parts = append(parts, bundle.Part{Name: name, Content: content, Timeout: timeout, Get: func(_ context.Context, w io.Writer) error { return get(w) }})
 	}
-	c, configErr := gateway.loadExisting()
+	c, configErr := gateway.loadEffective()
 	c.Gateway.Data = cmp.Or(gateway.data, c.Gateway.Data)
 	if errors.As(configErr, new(dataError)) {
 		c.Gateway.Data = os.DevNull // the parts that need the directory fail

@@ -37,7 +37,7 @@ func (f *centreFlags) load(site string) (config.Config, error) {
 }
 
 // find returns a configuration with the centre: from the flags, or from a file that read reads.
-func (f *centreFlags) find(read func(file string) (config.Config, error)) (c config.Config, err error) {
+func (f *centreFlags) find(read func(file, site string) (config.Config, error)) (c config.Config, err error) {
 	switch {
 	case len(f.brokers) > 0:
 		c = config.Default()
@@ -80,16 +80,37 @@ func (f *centreFlags) uplink() (config.Uplink, error) {
 var errNoCentre = errors.New("the address of the centre is missing")
 
 // fromFile reads the file in --config, or else the configuration of this machine's gateway.
-func (f *centreFlags) fromFile(read func(file string) (config.Config, error)) (config.Config, error) {
+func (f *centreFlags) fromFile(read func(file, site string) (config.Config, error)) (config.Config, error) {
 	files := []string{f.config}
 	if f.config == "" {
 		files = []string{config.MainFile, packagedConfig}
 	}
 	for _, file := range files {
-		c, err := read(file)
+		site, err := storedSiteConfig(file)
+		if err != nil {
+			return config.Config{}, err
+		}
+		c, err := read(file, site)
 		if err == nil || f.config != "" || !errors.Is(err, config.ErrNoFile) {
 			return c, err
 		}
 	}
 	return config.Config{}, usageError("name it with --brokers HOST:PORT, or with --config FILE", "%w", errNoCentre)
+}
+
+// storedSiteConfig returns the site config of the gateway whose local config is file, or "" if this machine has none that it can
+// read. If there is one, root has only the permissions of the gateway's user from here on: see gatewayFlags.load.
+func storedSiteConfig(file string) (site string, err error) {
+	gateway := &gatewayFlags{config: file}
+	local, _ := gateway.read() // the caller reports the errors that matter
+	if local.Gateway.Data == "" {
+		return "", nil
+	}
+	if site, _ = config.CommittedSiteConfig(local.Gateway.Data); site == "" {
+		return "", nil
+	}
+	if _, err := gateway.load(); errors.As(err, new(dataError)) {
+		return "", err
+	}
+	return site, nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/config"
 	"cistern/gossip/human"
 	"cistern/segstore"
 )
@@ -26,9 +27,10 @@ its upstream, with a DIR only those records.
     $ cistern check cistern.toml --elsewhere
     $ cistern check /var/lib/cistern --json
 
-The configuration is fine if a gateway could start with it on this machine: its
-data folder can be used, its addresses are free, and others can't read its
-secrets. A file in /etc/cistern is checked with the rights of the service.
+The configuration is fine if a gateway could start with it on this machine,
+together with the site config that it has stored: its data folder can be used,
+its addresses are free, and others can't read its secrets. A file in
+/etc/cistern is checked with the rights of the service.
 
 For the upstream it tries DNS, TLS, authentication, each advertised broker,
 permissions, and the limits and retention of topics. It ends with the guarantee
@@ -77,6 +79,9 @@ func newCheck() *cobra.Command {
 // either the records or the other two.
 func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) error {
 	conf, err := gateway.loadExisting()
+	if !elsewhere && gateway.config != "" { // otherwise the data directory is another gateway's, or only its records are checked
+		conf, err = config.WithCommitted(conf, err)
+	}
 	if err != nil {
 		return err
 	}

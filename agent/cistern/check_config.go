@@ -20,6 +20,9 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewh
 	if overlay = cmp.Or(overlay, config.DefaultOverlay(file)); overlay != "" {
 		name += " with " + overlay
 	}
+	if conf.Layers().Site != "" {
+		name += " with the site config"
+	}
 	warnings, err := agent.Check(conf)
 	if errors.Is(err, fs.ErrPermission) && !elsewhere { // checkStart knows the fix
 		if _, errs := checkStart(file, conf); len(errs) > 0 {
@@ -75,6 +78,9 @@ func printNotes(out io.Writer, c *config.Config, warnings []string, running, els
 	var b strings.Builder
 	for _, w := range warnings {
 		writeLine(&b, "Warning: %s", w)
+	}
+	if c.MQTTHasUsers() && c.MQTT.PasswordFile == "" && !running {
+		writeLine(&b, "Devices need a user. When the gateway runs, `cistern user add NAME` adds one.")
 	}
 	if running {
 		writeLine(&b, "The gateway is running. Most changes need a restart, some only a reload: see `cistern run --help`.")

@@ -12,7 +12,6 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
-	"cistern/agent/settings"
 	"cistern/bridge/drain/preflight"
 	"cistern/gossip/human"
 )
@@ -23,10 +22,6 @@ const upstreamTimeout = time.Minute
 // checkUpstream tries the upstream of a configuration, if it has one, and prints the result. conf must come from gatewayFlags.load:
 // with root's permissions, the site config could have any file sent to a server as a password.
 func checkUpstream(c *cobra.Command, conf config.Config) error {
-	conf, err := settings.Read(conf) // the site's config may set the uplink
-	if err != nil {
-		return fmt.Errorf("with the site's config: %w", err)
-	}
 	if conf.Uplink.Centre() == config.CentreNone {
 		return nil
 	}

@@ -17,11 +17,13 @@ with its meaning and its default. With --all it prints every key.
 
 "cistern check" lists the errors of such a file.
 
-The other commands change settings of all gateways of a site at once, also from
-another machine with --gateway:
+The site config overrides that file on all gateways of a site. The other
+commands show the result and change the site config, also on a standalone
+gateway, and from another machine with --gateway:
 
-    $ cistern config set uplink.bytes_per_second=64KiB
     $ cistern config show
+    $ cistern config set uplink.bytes_per_second=64KiB
+    $ cistern config edit
 `
 
 func newConfig() *cobra.Command {

@@ -1,20 +1,18 @@
 package main
 
 import (
-	"fmt"
-	"path/filepath"
-
 	"github.com/spf13/cobra"
 
 	"cistern/agent/settings"
 	"cistern/gossip/textfile"
 )
 
-const configApplyHelp = `Apply replaces the site's settings by those in a file, on trial like "config
-set". Relative paths in it start at its folder. The files that it names are sent
-as well.
+const configApplyHelp = `Apply replaces the site config by a file, and rolls it out like "config set".
+Options that the file lacks come from each gateway's local config again.
+Relative paths in it start at its folder. The files that it names are sent as
+well.
 
-    $ cistern config show > plant-7.toml
+    $ cistern config show --site-only > plant-7.toml
     $ cistern config apply plant-7.toml
 `
 
@@ -22,19 +20,29 @@ as well.
 const settingsBytesMax = 1 << 20
 
 func newConfigApply() *cobra.Command {
-	return settingsCommand(&cobra.Command{
+	read := func(file string) (string, error) {
+		text, err := textfile.Read(file, settingsBytesMax)
+		return string(text), err
+	}
+	return configCommand{
+		change: func(_ *cobra.Command, change *configChange, args []string) (err error) {
+			change.file = args[0]
+			if change.text, err = read(change.file); err != nil {
+				return err
+			}
+			return change.draft.Apply(change.layers, change.file, change.text)
+		},
+		changeBlind: func(order settings.Editor, args []string) error {
+			text, err := read(args[0])
+			if err != nil {
+				return err
+			}
+			return order.Replace(args[0], text)
+		},
+	}.build(&cobra.Command{
 		Use:   "apply FILE",
-		Short: "replace the settings of all gateways by a file",
+		Short: "replace the site config by a file",
 		Long:  configApplyHelp,
 		Args:  arguments(1, 1, "one FILE"),
-	}, new(throughCentre), func(_ *cobra.Command, d settings.Editor, _ *settings.Document, args []string) error {
-		text, err := textfile.Read(args[0], settingsBytesMax)
-		if err != nil {
-			return err
-		}
-		if err := d.Replace(string(text), filepath.Dir(args[0])); err != nil {
-			return fmt.Errorf("%s: %w", args[0], err)
-		}
-		return nil
 	})
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -14,36 +15,56 @@ import (
 	"cistern/gossip/textfile"
 )
 
-const configEditHelp = `Edit opens the site's settings in an editor: $VISUAL, $EDITOR or vi. Then it
-applies them like "config set". A list of tables, such as [[mqtt.route]],
-replaces the whole list in the files of the gateways. A [[stream]] only changes
-the stream with its name.
+const configEditHelp = `Edit opens the effective configuration in an editor: $VISUAL, $EDITOR or vi.
+Then it shows your changes, asks, and rolls them out like "config set".
 
     $ cistern config edit
+
+What you change goes into the site config, and applies to all gateways. All else
+keeps following each gateway's local config. A deleted option gets its default.
+After a change in a list, such as [[mqtt.route]], the site config has the whole
+list. To send a new file, write its full path on this machine.
+
+After an error your text is kept. Name its FILE to go on with it.
+`
+
+const editHeader = `# The effective configuration, with the origin of each value. Your changes apply to all gateways.
+# Lines that are comments are defaults, or can only be changed in the gateway's own file.
+# "cistern config --all" prints all options.
 `
 
 func newConfigEdit() *cobra.Command {
-	var dir string // with the edited text
-	c := settingsCommand(&cobra.Command{
-		Use:   "edit",
-		Short: "edit the settings of all gateways",
-		Long:  configEditHelp,
-		Args:  arguments(0, 0, "no arguments"),
-	}, nil, func(c *cobra.Command, d settings.Editor, now *settings.Document, _ []string) (err error) {
-		if dir, err = os.MkdirTemp("", "cistern-"); err != nil {
-			return err
+	var dir, file string // dir is the temporary directory of file, if it is in one
+	c := configCommand{change: func(c *cobra.Command, change *configChange, args []string) (err error) {
+		if len(args) > 0 {
+			file = args[0]
+			_, err = os.Stat(file)
+		} else if dir, err = os.MkdirTemp("", "cistern-"); err == nil {
+			file = filepath.Join(dir, "config.toml")
+			err = os.WriteFile(file, []byte(editHeader+revisionLine(change)+"\n\n"+settings.Editable(change.layers)), 0o600)
 		}
-		text, err := editText(c, filepath.Join(dir, editedFile), cmp.Or(now.Text, emptySettings))
 		if err != nil {
 			return err
 		}
-		return d.Replace(text, "")
+		if err := confirmStale(c, file, change); err != nil {
+			return err
+		}
+		change.file = file
+		if change.text, err = editText(c, file); err != nil {
+			return err
+		}
+		return change.draft.Edit(change.layers, change.file, change.text)
+	}}.build(&cobra.Command{
+		Use:   "edit [FILE]",
+		Short: "edit the configuration of all gateways",
+		Long:  configEditHelp,
+		Args:  arguments(0, 1, "one FILE at most"),
 	})
 	run := c.RunE
 	c.RunE = func(c *cobra.Command, args []string) error {
 		err := run(c, args)
-		if err != nil && dir != "" {
-			fmt.Fprintf(c.ErrOrStderr(), "Your text is kept. To go on, correct it and run `cistern config apply %s`.\n", filepath.Join(dir, editedFile))
+		if _, missing := os.Stat(file); err != nil && missing == nil {
+			fmt.Fprintf(c.ErrOrStderr(), "Your text is kept. To go on with it, run `cistern config edit %s`.\n", file)
 			return err
 		}
 		return errors.Join(err, os.RemoveAll(dir))
@@ -51,22 +72,24 @@ func newConfigEdit() *cobra.Command {
 	return c
 }
 
-// emptySettings is the text in the editor if there are no settings yet.
-const emptySettings = `# These settings override cistern.toml on all gateways. "cistern config --all" prints all keys.
-# An example:
-#
-#   [[mqtt.listener]]
-#   address = ":1883"
-`
+const revisionPrefix = "# Based on revision "
 
-// editedFile is the name of the file that the operator edits.
-const editedFile = "settings.toml"
+func revisionLine(change *configChange) string {
+	return fmt.Sprintf("%s%d of the site config.", revisionPrefix, change.committed().Revision)
+}
 
-// editText writes a text to a file, and lets the operator change it in an editor.
-func editText(c *cobra.Command, path, text string) (string, error) {
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		return "", err
+// confirmStale asks before a kept text is used whose site config has changed since.
+func confirmStale(c *cobra.Command, file string, change *configChange) error {
+	text, err := textfile.Read(file, settingsBytesMax)
+	if err != nil || !bytes.Contains(text, []byte(revisionPrefix)) || bytes.Contains(text, []byte(revisionLine(change))) {
+		return err
 	}
+	writeLine(c.ErrOrStderr(), "%s is older than revision %d of the site config. Using it undoes the changes that were made since.", file, change.committed().Revision)
+	return confirm(c, "undo")
+}
+
+// editText lets the operator change a file in an editor, and returns its text.
+func editText(c *cobra.Command, path string) (string, error) {
 	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
 	e := exec.CommandContext(c.Context(), "sh", "-c", editor+` "$0"`, path) // the variable may have arguments
 	e.Stdin, e.Stdout, e.Stderr = c.InOrStdin(), unwrap(c.OutOrStdout()), unwrap(c.ErrOrStderr())

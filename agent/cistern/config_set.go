@@ -16,11 +16,11 @@ They override the configuration file of each gateway.
     gateway-2: runs revision 1
     revision 1 is in effect on 2 gateways
 
-The change is on trial at first. The gateways use it one after the other, so
-devices can always connect to one of them. When all run and still answer, this
-command confirms the change. Otherwise, and after --within at the latest, every
-gateway returns to its former settings by itself. If devices were connected, at
-least one has to connect again before that.
+It prints what changes, and rolls that out to one gateway after the other, so
+devices can always connect to one of them. Then it commits the change if the
+health check passes: whatever flowed before has to flow again, from the devices
+to the upstream. Otherwise, and after --within at the latest, every gateway
+rolls back by itself. If the change is meant to stop something, add --force.
 
 The keys are those of the file; ` + "`cistern config --all`" + ` prints them. Write
 stream.NAME.KEY for a key of a stream. If a key names a file, its content is
@@ -28,8 +28,8 @@ sent. To change lists, such as routes and listeners: "config edit".
 
     $ cistern config set stream.alarms.commit_window=5ms mqtt.acl_file=rules
 
-Keys that differ between gateways, such as those of [gateway], [site] and
-[board], stay in their files. Only site.address can be set for all.
+Options that the sample marks as "local" or "per gateway", such as those of
+[gateway], [site] and [board], stay in each gateway's file.
 
 --through-centre sends the change as an order, like "cistern send": --config
 names the centre. The site may be offline. It tries the change by itself, and
@@ -41,12 +41,12 @@ The exit status is that of "send"; 0 means that the change is on trial.
 `
 
 func newConfigSet() *cobra.Command {
-	return settingsCommand(&cobra.Command{
+	return stepsCommand(&cobra.Command{
 		Use:   "set KEY=VALUE...",
 		Short: "change settings of all gateways",
 		Long:  configSetHelp,
 		Args:  arguments(1, 1000, "one or more KEY=VALUE"),
-	}, new(throughCentre), func(_ *cobra.Command, d settings.Editor, _ *settings.Document, args []string) error {
+	}, func(d settings.Editor, args []string) error {
 		for _, arg := range args {
 			key, value, ok := strings.Cut(arg, "=")
 			if !ok {
@@ -68,17 +68,23 @@ of each gateway, or else the default, is then used again.
 `
 
 func newConfigUnset() *cobra.Command {
-	return settingsCommand(&cobra.Command{
+	return stepsCommand(&cobra.Command{
 		Use:   "unset KEY...",
 		Short: "remove settings, so that the gateways' files apply again",
 		Long:  configUnsetHelp,
 		Args:  arguments(1, 1000, "one or more KEYs"),
-	}, new(throughCentre), func(_ *cobra.Command, d settings.Editor, _ *settings.Document, args []string) error {
+	}, func(d settings.Editor, args []string) error {
 		for _, key := range args {
 			if err := d.Unset(key); err != nil {
-				return withHint(err, "`cistern config show` prints the site's settings")
+				return withHint(err, "`cistern config show --site-only` prints it; `cistern config edit` also removes options of the local config")
 			}
 		}
 		return nil
 	})
+}
+
+// stepsCommand returns c as a command whose change does not depend on the present config.
+func stepsCommand(c *cobra.Command, edit func(d settings.Editor, args []string) error) *cobra.Command {
+	change := func(_ *cobra.Command, change *configChange, args []string) error { return edit(change.draft, args) }
+	return configCommand{change: change, changeBlind: edit}.build(c)
 }

@@ -1,6 +1,9 @@
 package main
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -8,44 +11,123 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/config"
 	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/gossip/human"
 )
 
-const configShowHelp = `Show prints the site's settings as TOML, and as comments their revision and the
-gateways that don't use them yet. Keys of the gateways' own files are not
-included.
+const configShowHelp = `Show prints the effective configuration of a gateway, with the origin of each
+value: a line of its local config, the site config, or the default. It asks the
+gateway if that runs, and otherwise reads its files.
 
     $ cistern config show
-    $ cistern config show --json
+    # revision 3 of the site config
+
+    [uplink]
+    bytes_per_second = "64KiB"              # site config
+
+    [uplink.kafka]
+    brokers = ["kafka:9092"]                # cistern.toml:9, from "${BROKERS}"
+
+Defaults are printed as comments: those that depend on other options, and with
+--all every one. --site-only prints only the site config.
 `
 
 func newConfigShow() *cobra.Command {
-	return queryCommand(&cobra.Command{
+	var gateway gatewayFlags
+	var all, siteOnly bool
+	var of string
+	c := withJSON(&cobra.Command{
 		Use:   "show",
-		Short: "print the settings of all gateways",
+		Short: "print the effective configuration, with the origin of each value",
 		Long:  configShowHelp,
 		Args:  arguments(0, 0, "no arguments"),
-	}, status.GetSettings, showSettings)
+		RunE: func(c *cobra.Command, _ []string) error {
+			shown, err := readShownConfig(c.Context(), &gateway, of)
+			if err != nil {
+				return gateway.explainService(err)
+			}
+			if siteOnly {
+				return printResult(c, shown, showSiteConfig)
+			}
+			shown.Options = slices.DeleteFunc(shown.layers.Options(all), func(o config.Option) bool { return o.Value == nil })
+			return printResult(c, shown, func(b *strings.Builder, _ colors, s *shownConfig) {
+				s.writeHeader(b)
+				b.WriteString(config.Format(s.layers.Options(all), originOf, config.Option.IsDefault))
+			})
+		},
+	})
+	gateway.addClientFlags(c)
+	takeString(c, "of", &of)
+	c.Flags().BoolVar(&all, "all", false, "also print the defaults")
+	c.Flags().BoolVar(&siteOnly, "site-only", false, "print only the site config")
+	return c
 }
 
-// showSettings prints the settings as TOML, with comments.
-func showSettings(b *strings.Builder, _ colors, site *settings.Site) {
-	if site.Confirmed == nil {
-		b.WriteString("# There are no settings yet. `cistern config set KEY=VALUE` adds some.\n")
-	} else {
-		fmt.Fprintf(b, "# revision %d\n", site.Confirmed.Revision)
+// shownConfig is the output of config show.
+type shownConfig struct {
+	*settings.Site                 // nil if the gateway does not run
+	Options        []config.Option `json:"options,omitempty"`
+
+	layers config.Layers
+}
+
+func readShownConfig(ctx context.Context, gateway *gatewayFlags, of string) (*shownConfig, error) {
+	client, err := gateway.client()
+	if err != nil {
+		return nil, err
 	}
-	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
-		r := site.Reports[name]
-		if site.Confirmed == nil && r.Revision == 0 || site.Confirmed != nil && r.Revision == site.Confirmed.Revision && r.Phase == settings.Running {
-			continue
+	layers, err := client.Of(of).Layers(ctx)
+	if errors.Is(err, status.ErrNotRunning) && of == "" && gateway.config+gateway.data != "" {
+		c, err := gateway.loadEffective()
+		return &shownConfig{layers: c.Layers()}, err
+	}
+	if err != nil {
+		return nil, err
+	}
+	site, _ := status.GetSettings.Send(ctx, client) // a gateway that waits for its site has none
+	return &shownConfig{Site: cmp.Or(site, new(settings.Site)), layers: layers}, nil
+}
+
+func originOf(o config.Option) string {
+	if o.Written != nil {
+		return printable(o.Origin) + ", from " + config.FormatValue(o.Written)
+	}
+	return printable(o.Origin)
+}
+
+// writeHeader writes the revision of the site config, and the gateways that don't run it, as comments.
+func (s *shownConfig) writeHeader(b *strings.Builder) {
+	defer b.WriteByte('\n')
+	var revision int64
+	switch {
+	case s.Site == nil:
+		b.WriteString("# The gateway is not running. It would start with this configuration.\n")
+		return
+	case s.Inherited != nil:
+		b.WriteString("# The site config is from before this gateway's site. The other gateways lack it.\n")
+	case s.Confirmed == nil:
+		b.WriteString("# There is no site config yet. `cistern config set` and `edit` make one.\n")
+	default:
+		revision = s.Confirmed.Revision
+		fmt.Fprintf(b, "# revision %d of the site config\n", revision)
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
+		if r := s.Reports[name]; r.Revision != revision || r.Phase != settings.Running {
+			fmt.Fprintf(b, "# %s %s\n", printable(name), describeReport(r))
 		}
-		fmt.Fprintf(b, "# %s %s\n", name, describeReport(r))
 	}
-	if site.Confirmed != nil {
-		b.WriteString("\n" + site.Confirmed.Text)
+}
+
+func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
+	s.writeHeader(b)
+	text := s.layers.Site
+	if s.Site != nil && s.Confirmed != nil { // also during a rollout
+		text = s.Confirmed.Text
+	}
+	for line := range strings.Lines(text) {
+		b.WriteString(printable(strings.TrimSuffix(line, "\n")) + "\n")
 	}
 }
 

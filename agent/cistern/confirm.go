@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 )
 
 // answerMax is the largest answer that is read, in bytes.
@@ -38,6 +39,21 @@ func confirm(c *cobra.Command, word string) error {
 		return withHint(errors.New("nothing was changed"), "type the word, or add --yes")
 	}
 	return withHint(errors.New("nothing was changed"), fmt.Sprintf("%q is not %s", printable(line), word))
+}
+
+// confirmOnTerminal asks a question about a change that can be undone, unless the command has --yes or runs in a script.
+func confirmOnTerminal(c *cobra.Command, question string) error {
+	in, isFile := c.InOrStdin().(*os.File)
+	if yes, _ := c.Flags().GetBool("yes"); yes || !isFile || !term.IsTerminal(int(in.Fd())) {
+		return nil
+	}
+	fmt.Fprintf(c.ErrOrStderr(), "%s [y/N] ", question)
+	defer context.AfterFunc(c.Context(), func() { os.Exit(exitFailed) })() // see confirm
+	line, _ := bufio.NewReader(io.LimitReader(in, answerMax)).ReadString('\n')
+	if answer := strings.ToLower(strings.TrimSpace(line)); answer != "y" && answer != "yes" {
+		return errors.New("nothing was changed")
+	}
+	return nil
 }
 
 // withYes adds the flag --yes to c, for confirm.

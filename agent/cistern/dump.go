@@ -73,7 +73,7 @@ func newDump() *cobra.Command {
 		Args:  arguments(0, 1, "one FILE or DIR at most"),
 	}, func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
 		d.out, d.colors = bufio.NewWriter(c.OutOrStdout()), newColors(c.OutOrStdout())
-		if err := d.run(gateway, args); err != nil {
+		if err := d.run(c, gateway, args); err != nil {
 			return err
 		}
 		return d.out.Flush()
@@ -105,7 +105,7 @@ func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, er
 	return n, dir, nil
 }
 
-func (d *dumper) run(gateway *gatewayFlags, args []string) error {
+func (d *dumper) run(c *cobra.Command, gateway *gatewayFlags, args []string) error {
 	file := ""
 	if len(args) > 0 {
 		file = args[0]
@@ -116,6 +116,9 @@ func (d *dumper) run(gateway *gatewayFlags, args []string) error {
 	if filepath.Ext(file) != "" {
 		if err := enterOwnerOf(file); err != nil {
 			return err
+		}
+		if d.records {
+			auditDump(c, file)
 		}
 	}
 	switch filepath.Ext(file) {
@@ -129,6 +132,9 @@ func (d *dumper) run(gateway *gatewayFlags, args []string) error {
 	n, dir, err := gateway.openStore(args)
 	if err != nil {
 		return err
+	}
+	if d.records {
+		auditDump(c, dir)
 	}
 	return d.printSegments(n, dir)
 }

@@ -124,7 +124,7 @@ func (f *exportFlags) source(c *cobra.Command) (export.Source, func() error, err
 	if !errors.Is(err, status.ErrNotRunning) {
 		return running, func() error { return nil }, err
 	}
-	config, err := f.gateway.loadExisting()
+	config, err := f.gateway.loadStopped()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -135,6 +135,7 @@ func (f *exportFlags) source(c *cobra.Command) (export.Source, func() error, err
 	if err != nil {
 		return nil, nil, withHint(err, "name the gateway's data folder with --data, or its configuration with --config")
 	}
+	auditOffline(c, config.Gateway.Data, "export", f.query)
 	return stopped, stopped.Close, nil
 }
 

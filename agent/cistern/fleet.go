@@ -140,8 +140,8 @@ func fleetError(err error) error {
 
 // client returns the settings of the connections to the centre.
 func (f *fleetCommand) client() (kafka.Config, error) {
-	c, err := f.centre.find(func(file string) (c config.Config, err error) {
-		c.Uplink, err = config.LoadKafka(file)
+	c, err := f.centre.find(func(file, site string) (c config.Config, err error) {
+		c.Uplink, err = config.LoadKafka(file, site)
 		return c, err
 	})
 	if err != nil {

@@ -171,6 +171,9 @@ func unpackFolder(t *testing.T, file, dir string) {
 		await.NoError(t, err)
 		content, err := io.ReadAll(archive)
 		path := filepath.Join(dir, h.Name)
+		if filepath.Base(path) == "cistern.toml" { // not part of the data directory: its options have changed since
+			content = bytes.Replace(content, []byte("[storage]\nsegment_bytes"), []byte("[internal]\nsegment_bytes"), 1)
+		}
 		await.NoError(t, errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)))
 	}
 }

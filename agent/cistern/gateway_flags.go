@@ -79,7 +79,7 @@ func gatewayUser(file, data string, c *config.Config) *owner.User {
 	return nil
 }
 
-// read reads the configuration that the flags name. The flag --data overrides the file's data directory. The caller must not use
+// read reads the local config that the flags name. The flag --data overrides the file's data directory. The caller must not use
 // that directory, except through a status.Client: see load.
 func (f *gatewayFlags) read() (config.Config, error) {
 	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
@@ -93,11 +93,7 @@ func (f *gatewayFlags) read() (config.Config, error) {
 			return config.Config{}, err
 		}
 	}
-	c, err := config.Load(f.config, cmp.Or(f.overlay, config.DefaultOverlay(f.config)))
-	if err == nil && f.data != "" {
-		c.Gateway.Data = f.data
-	}
-	return c, err
+	return config.Sources{File: f.config, Overlay: cmp.Or(f.overlay, config.DefaultOverlay(f.config)), Data: f.data}.Local()
 }
 
 // checkNotPlanted returns an error if root is about to read a configuration that nobody has named, and that the package's service
@@ -112,11 +108,27 @@ func checkNotPlanted(file string) error {
 // packagedConfig is the configuration of the installed package.
 var packagedConfig = config.PackageFolder + "/" + config.MainFile
 
-// loadExisting loads the configuration for commands that need an existing gateway. Without flags, and
-// without a gateway in this folder, it loads packagedConfig.
+// loadExisting is load for commands that need an existing gateway. Without flags, and without a gateway in this folder, it loads
+// packagedConfig.
 func (f *gatewayFlags) loadExisting() (config.Config, error) {
 	f.chooseExisting()
 	return f.load()
+}
+
+// loadEffective is loadExisting with the site config, which is in the data directory.
+func (f *gatewayFlags) loadEffective() (config.Config, error) {
+	return config.WithCommitted(f.loadExisting())
+}
+
+// loadStopped is loadEffective for commands that open the journal of a stopped gateway. Its disk may be in another machine, which
+// lacks the files and variables that the site config names. That must not keep anybody from the records.
+func (f *gatewayFlags) loadStopped() (config.Config, error) {
+	local, localErr := f.loadExisting()
+	c, err := config.WithCommitted(local, localErr)
+	if err != nil && localErr == nil {
+		return c, nil
+	}
+	return c, err
 }
 
 // chooseExisting sets f.config to packagedConfig, unless the flags or the current directory name another gateway.
@@ -139,7 +151,7 @@ func (f *gatewayFlags) findSocket() (string, error) {
 	if err == nil {
 		return c.SocketPath()
 	}
-	// The configuration has errors. A gateway that was started before them still answers.
+	// The local config has errors. A gateway that was started before them still answers, and the site config may correct them.
 	if socket, _ := c.SocketPath(); c.Gateway.Data != "" {
 		if _, missing := os.Stat(socket); missing == nil {
 			return socket, nil

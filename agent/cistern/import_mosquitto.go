@@ -68,7 +68,7 @@ func newImportMosquitto() *cobra.Command {
 			case !install && !undo:
 				return printImport(c, o.File, o.Accept)
 			}
-			return withService(func(s *service.Service) error {
+			return withService(c, func(s *service.Service) error {
 				var r *service.Report
 				var err error
 				if install {
@@ -133,7 +133,7 @@ func explainDifferences(e *mosquitto.DifferencesError) error {
 
 // withService calls change with the package's service, as root and one command at a time. A terminal that is closed does not
 // interrupt it.
-func withService(change func(*service.Service) error) error {
+func withService(c *cobra.Command, change func(*service.Service) error) error {
 	s, err := service.Find()
 	if err != nil {
 		return withHint(err, "install it first; without --install the command prints a configuration for any gateway")
@@ -160,7 +160,15 @@ func withService(change func(*service.Service) error) error {
 		return err
 	}
 	signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE)
-	return change(s)
+	err = change(s)
+	if conf, _ := s.Load(); err == nil && conf.Gateway.Data != "" { // only now, since the directory may be new
+		isUndo, _ := c.Flags().GetBool("undo")
+		_ = s.AsUser(func() error {
+			auditOffline(c, conf.Gateway.Data, "import-mosquitto", map[string]bool{"undo": isUndo})
+			return nil
+		})
+	}
+	return err
 }
 
 // explainTakeover adds the next step to an error of --install or --undo.

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -119,7 +120,7 @@ func (g *localGateway) errOtherSite(problem string) error {
 }
 
 // install checks the files as a whole, and writes them and the memory. It returns the new configuration.
-func (g *localGateway) install(name string, files map[string][]byte, memory site.Memory) (c config.Config, err error) {
+func (g *localGateway) install(cmd *cobra.Command, name string, files map[string][]byte, memory site.Memory) (c config.Config, err error) {
 	if g.service != nil {
 		err = g.service.Install(service.Change{Name: name, Files: files})
 	} else {
@@ -138,7 +139,10 @@ func (g *localGateway) install(name string, files map[string][]byte, memory site
 	if err := user.MakeDir(c.Gateway.Data); err != nil {
 		return c, err
 	}
-	return c, g.inData(&c, func() error { return memory.Save(&c) })
+	return c, g.inData(&c, func() error {
+		auditOffline(cmd, c.Gateway.Data, strings.ReplaceAll(name, "-", "."), nil)
+		return memory.Save(&c)
+	})
 }
 
 // formerSuffix ends the name of a file that installInFolder has replaced.
@@ -177,7 +181,7 @@ func (g *localGateway) printConsequences(out io.Writer, c *config.Config) {
 	if g.before.IsSite() || g.running == nil && neverRan != nil || g.running != nil && !hasRecords(g.running) {
 		return
 	}
-	writeLine(out, "Retained messages go to the site. Sessions of devices end: they subscribe again.")
+	writeLine(out, "Users and retained messages go to the site. Sessions of devices end: they subscribe again.")
 	if g.running == nil || g.running.BacklogTotal().Records > 0 {
 		writeLine(out, "The gateway begins new logs: %s", recordsNotice)
 	}

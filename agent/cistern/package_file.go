@@ -22,6 +22,7 @@ type updateFile struct {
 	update.Package
 	path      string
 	size      int64
+	isForced  bool           // the health check does not compare what flows
 	signature string         // for any gateway; "" for a downgrade
 	signer    *update.Signer // for a downgrade, which has a signature for each gateway
 }
@@ -39,7 +40,7 @@ func (f *updateFlags) read(path string) (*updateFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	file := &updateFile{Package: p, path: path, size: info.Size()}
+	file := &updateFile{Package: p, path: path, size: info.Size(), isForced: f.force}
 	if f.downgrade != "" {
 		if f.downgrade != p.Version {
 			return nil, usageError("correct the flag, or name another file", "--downgrade names version %s, but %s has %s", f.downgrade, path, p.Version)

@@ -76,7 +76,7 @@ func newRoot() *cobra.Command {
 	}
 	group("Every day", newStatus(), newDevices(), newTail(), newFleet(), newSend())
 	group("Set up", newRun(), newConfig(), newCheck(), newUser(), newSite(), newOperator(), newCard(), newImportMosquitto())
-	group("Maintain", newUpdate(), newDrain(), newPartitions(), newDismiss(), newExport(), newImport())
+	group("Maintain", newUpdate(), newDrain(), newPartitions(), newDismiss(), newExport(), newImport(), newBackup(), newRestore(), newAudit())
 	group("Find a fault", newBundle(), newBoard(), newDump(), newVersion())
 	for _, more := range taggedCommands {
 		root.AddCommand(more())

@@ -68,8 +68,8 @@ func newRun() *cobra.Command {
 			return withHint(errors.New("a gateway only runs on Linux"), "use the container image here; the other commands work with --gateway")
 		}
 		hangups := hangup.Catch()
-		conf, err := gateway.load()
-		if err != nil {
+		conf, err := gateway.load() // only for the data directory: the site config may correct its errors
+		if conf.Gateway.Data == "" {
 			return err
 		}
 		if err := becomeGatewayUser(gateway, &conf); err != nil {
@@ -83,10 +83,14 @@ func newRun() *cobra.Command {
 			err = fmt.Errorf("%s: %w", conf.Gateway.Data, agent.ErrInUse)
 		}
 		if err == nil {
-			conf, err = folder.Start(conf)
+			conf, err = folder.Start(conf.Sources())
+		}
+		if folder != nil && err != nil && folder.State().InEffect() == nil {
+			return err
 		}
 		if folder != nil && err != nil {
-			return usageError("correct the gateway's own file; or remove "+folder.Path()+": the gateway then gets the site's settings from the others when it has started", "%w", err)
+			return usageError("correct the local config or the environment. As a last resort, remove "+folder.Pattern()+
+				": the gateway then runs without the site config and its ACL, until another gateway sends it", "%w", err)
 		}
 		if err != nil {
 			return explainStart(err, gateway)
@@ -163,10 +167,7 @@ func (r *reloader) reload() {
 		r.log.Info("SIGHUP ignored: the gateway runs without a configuration file")
 		return
 	}
-	next, err := r.gateway.load()
-	if err == nil {
-		next, err = r.folder.Reload(next)
-	}
+	next, err := r.folder.Reload()
 	if err == nil {
 		_, err = agent.Check(next) // `cistern status` shows the warnings
 	}

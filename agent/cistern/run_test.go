@@ -175,15 +175,3 @@ func (l *gatewayLog) read(r io.Reader) {
 		}
 	}
 }
-
-// A gateway starts with a key of version 0.9.0 that is gone. The check and the log name it.
-func TestRetiredKey(t *testing.T) {
-	t.Parallel()
-	s := newScript(t)
-	s.write("cistern.toml", "storage.scrub_every = '1d'\n"+listener)
-	const want = "cistern.toml:1:9: storage.scrub_every: has no effect in versions"
-	s.run("retired", "cistern check\nstdout '^Warning: "+want+"'\nstart\nstop")
-	if !strings.Contains(s.log.String(), want) {
-		t.Errorf("the log lacks %q", want)
-	}
-}

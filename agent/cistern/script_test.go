@@ -206,7 +206,7 @@ func matches(text, pattern string, not bool) error {
 }
 
 // unbounded lists the commands and flags whose output may be wider than 80 columns.
-var unbounded = []string{"--json", "--wide", "--records", "tail", "config", "init", "operator"}
+var unbounded = []string{"--json", "--wide", "--records", "tail", "audit", "config", "init", "operator"}
 
 // Values of wantFailure.
 const succeeds, fails = false, true

@@ -18,6 +18,7 @@ import (
 // handleUpdates lets a fake gateway run from a package.
 func handleUpdates(server *status.Server, u update.System) {
 	server.ReceiveUpdate = u.Receive
+	status.GetFlow.Handle(server, func(context.Context) (*status.Flow, error) { return new(status.Flow), nil })
 	status.InstallUpdate.Handle(server, func(ctx context.Context, o status.InstallOrder) error { return u.Install(ctx, o.Version) })
 	status.GetUpdateState.Handle(server, func(ctx context.Context) (*status.UpdateState, error) {
 		last := u.Last()

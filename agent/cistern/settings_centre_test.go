@@ -58,7 +58,7 @@ func TestSettingsThroughCentreAreKept(t *testing.T) {
 	s.set(exitOK, "^revision \\d+ is at the centre\n`cistern fleet --site plant-7` shows the result\n$", "log.level=debug", "--wait", "0")
 	await.NoError(t, s.start(nil))
 	await.True(t, func() bool {
-		return s.cistern(succeeds, []string{"config", "show"}) == nil && strings.Contains(s.stdout, "level = 'debug'\n\n[mqtt]\nacl_file = 'rules'")
+		return s.cistern(succeeds, []string{"config", "show", "--site-only"}) == nil && strings.Contains(s.stdout, "level = 'debug'\n\n[mqtt]\nacl_file = 'rules'")
 	}, "both changes to be confirmed")
 	s.awaitReport("kept")
 
@@ -74,6 +74,6 @@ func TestSettingsThatCutTheUplinkGoBack(t *testing.T) {
 	t.Parallel()
 	s := startRemoteSite(t, kafkaCentre(t))
 	s.set(exitOK, "", "uplink.kafka.brokers=[127.0.0.1:1]", "--within", "5s", "--wait", "0")
-	s.awaitReport("taken back: .*after 5s (no gateway read orders at the centre|.* did not run it)") // the latter on a busy machine
+	s.awaitReport("taken back: .*after 5s (the upstream is reached by 0 gateways|no gateway reads commands|.* did not run it)") // the latter on a busy machine
 	expectRun(t, "", exitRefused, "rejected at plant-7", "send", "door/open", "", "--config", s.file)
 }

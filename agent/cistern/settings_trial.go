@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,76 +15,9 @@ import (
 	"cistern/agent/operator"
 	"cistern/agent/settings"
 	"cistern/agent/status"
-	"cistern/bridge/drain"
 	"cistern/gossip/human"
 	"cistern/gossip/retry"
 )
-
-// editFunc makes the changes of a command. now is the site's document, or nil for a change through the centre.
-type editFunc func(c *cobra.Command, d settings.Editor, now *settings.Document, args []string) error
-
-// settingsCommand returns c as a command that changes the site's settings. centre is nil if edit needs the site's document.
-func settingsCommand(c *cobra.Command, centre *throughCentre, edit editFunc) *cobra.Command {
-	var within time.Duration
-	var force bool
-	var gateway gatewayFlags
-	gateway.addClientFlags(c)
-	if centre != nil {
-		centre.add(c)
-		c.PreRunE = func(c *cobra.Command, _ []string) error { return centre.checkFlags(c) }
-	}
-	c.RunE = func(c *cobra.Command, args []string) error {
-		if centre != nil && centre.isSet {
-			o := &settings.Order{Change: settings.Change{Trial: within, Force: force}}
-			if err := edit(c, o, nil, args); err != nil {
-				return err
-			}
-			return centre.send(c, &gateway, o)
-		}
-		client, err := gateway.client()
-		if err != nil {
-			return gateway.explainService(err)
-		}
-		key, err := gateway.remote.operator.load()
-		if err != nil {
-			return err
-		}
-		site, err := status.GetSettings.Send(c.Context(), client)
-		if err != nil {
-			return gateway.explainService(err)
-		}
-		now := cmp.Or(site.Confirmed, new(settings.Document))
-		if err := confirmForeign(c, now, key); err != nil {
-			return err
-		}
-		draft, err := settings.Edit(now)
-		if err != nil {
-			return err
-		}
-		if err := edit(c, draft, now, args); err != nil {
-			return err
-		}
-		revision := site.NextRevision()
-		if err := operator.CheckRevision(uint64(revision), time.Now()); err != nil {
-			return err
-		}
-		next, err := draft.Document(site.ID, revision, within)
-		if err != nil {
-			return err
-		}
-		if next.HasSameSettings(now) {
-			return printf(c, "nothing to change: the site has these settings already\n")
-		}
-		t := &settingsTrial{client: client, key: key, document: next, progress: newProgress(c), printed: map[string]string{}}
-		if !force {
-			t.before = t.countConnected(c.Context(), site)
-		}
-		return t.run(c.Context())
-	}
-	c.Flags().DurationVar(&within, "within", settings.TrialDefault, "the longest `TIME` of the trial")
-	c.Flags().BoolVar(&force, "force", false, "confirm though no device or centre is connected")
-	return withYes(c)
-}
 
 // confirmForeign asks for a confirmation if the site's settings lack a signature of this operator, since a change signs all of
 // them. A stolen gateway may have sent false ones.
@@ -111,7 +43,7 @@ type settingsTrial struct {
 	document *settings.Document
 	progress *progress
 	printed  map[string]string // the last line of each gateway
-	before   connected         // before the change; zero if nothing has to be connected again
+	force    bool              // see status.Proposal
 	waitsFor string            // the last reason that was printed
 
 	mayBeConfirmed bool // a confirmation had no answer
@@ -123,7 +55,7 @@ const cancelTimeout = 20 * time.Second
 // run proposes the document, waits until all gateways run it, and confirms it. After an error it cancels the trial.
 func (t *settingsTrial) run(called context.Context) error {
 	t.sign(t.document)
-	if err := status.ProposeSettings.Send(called, t.client, *t.document); err != nil {
+	if err := status.ProposeSettings.Send(called, t.client, status.Proposal{Document: *t.document, Force: t.force}); err != nil {
 		if isUnclear(err) {
 			return withHint(err, "`cistern config show` shows whether the change is on trial; `cistern config cancel` takes it back")
 		}
@@ -201,13 +133,12 @@ func (t *settingsTrial) confirm(ctx context.Context) error {
 			}
 			if missing := site.Missing(revision); len(missing) > 0 {
 				reason = notInTime(site, missing)
-			} else if reason = t.before.missing(t.countConnected(ctx, site)); reason != "" {
-				t.printWait(reason)
+			} else if err := t.commitIfHealthy(ctx); err != nil {
+				note(err)
 			} else {
 				reason = "the site has not stored the confirmation"
-				if err := t.sendConfirmation(ctx); err != nil {
-					note(err)
-					t.mayBeConfirmed = t.mayBeConfirmed || isUnclear(err)
+				if site, err := status.GetSettings.Send(ctx, t.client); err == nil && t.isInEffect(site) {
+					return nil
 				}
 			}
 		}
@@ -229,37 +160,28 @@ func notInTime(site *settings.Site, missing []string) string {
 	return strings.Join(all, ", ") + " did not run it in time"
 }
 
-// connected counts connections of all gateways that are up.
-type connected struct{ devices, uplinks int64 }
-
-func (t *settingsTrial) countConnected(ctx context.Context, site *settings.Site) (n connected) {
-	for _, name := range site.Alive {
-		d, err := t.client.Of(name).Status(ctx)
-		if err != nil {
-			continue
-		}
-		n.devices += d.MQTT.Clients
-		if d.Uplink.State == drain.UplinkUp {
-			n.uplinks++
-		}
+// commitIfHealthy confirms the document if the site passes its health check. Otherwise the error says what does not flow.
+func (t *settingsTrial) commitIfHealthy(ctx context.Context) error {
+	health, err := status.CheckRollout.Send(ctx, t.client)
+	if err != nil {
+		return err
 	}
-	return n
-}
-
-// missing returns the reason why a change can't be confirmed, or "".
-func (c connected) missing(now connected) string {
-	switch {
-	case c.devices > 0 && now.devices == 0:
-		return fmt.Sprintf("no device has connected again, and there were %d before", c.devices)
-	case c.uplinks > 0 && now.uplinks == 0:
-		return "no gateway reaches the centre any more"
+	if health.Missing != "" {
+		missing := printable(human.OneLine(health.Missing))
+		t.printWait(missing)
+		return errors.New(missing)
 	}
-	return ""
+	err = t.sendConfirmation(ctx)
+	t.mayBeConfirmed = t.mayBeConfirmed || err != nil && isUnclear(err)
+	if err == nil && health.IsUpstreamUnchecked && !t.force {
+		t.progress.printLine("not checked: the upstream, since it was not connected before; see `cistern status`")
+	}
+	return err
 }
 
 // printWait prints the reason for which the command waits, once.
 func (t *settingsTrial) printWait(reason string) {
-	if reason != t.waitsFor {
+	if reason != t.waitsFor && reason != status.Watching {
 		t.waitsFor = reason
 		t.progress.printLine("waiting: %s (--force skips this check)", reason)
 	}

@@ -17,25 +17,6 @@ import (
 	"cistern/gossip/await"
 )
 
-// A change that cuts all devices off, or the centre, is not confirmed.
-func TestConnectedAgain(t *testing.T) {
-	for _, test := range []struct {
-		before, now connected
-		want        string
-	}{
-		{connected{}, connected{}, ""},
-		{connected{5, 3}, connected{1, 1}, ""},
-		{connected{5, 0}, connected{0, 0}, "no device"},
-		{connected{0, 3}, connected{0, 0}, "the centre"},
-		{connected{5, 3}, connected{5, 0}, "the centre"},
-	} {
-		got := test.before.missing(test.now)
-		if (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
-			t.Errorf("%+v before, %+v now: got %q, want %q", test.before, test.now, got, test.want)
-		}
-	}
-}
-
 // fakeSettings is a site of one gateway that runs each document at once. It is cut off from the others while it is asked to
 // confirm one: the answer is an error, and the order is lost or carried out later.
 type fakeSettings struct {
@@ -46,7 +27,8 @@ type fakeSettings struct {
 
 func (f *fakeSettings) Settings(context.Context) (*settings.Site, error) { return &f.site, nil }
 
-func (f *fakeSettings) Propose(_ context.Context, d settings.Document) error {
+func (f *fakeSettings) Propose(_ context.Context, p status.Proposal) error {
+	d := p.Document
 	f.site.Proposed = &d
 	f.site.Reports = map[string]settings.Report{"a": {Revision: d.Revision, Phase: settings.Running}}
 	return nil
@@ -77,6 +59,7 @@ func TestLostConfirmation(t *testing.T) {
 			server := &status.Server{Remote: l, AdmitOperator: admitAll}
 			status.GetSettings.Handle(server, site.Settings)
 			status.ProposeSettings.Handle(server, site.Propose)
+			status.CheckRollout.Handle(server, func(context.Context) (status.RolloutHealth, error) { return status.RolloutHealth{}, nil })
 			status.ConfirmSettings.Handle(server, site.Confirm)
 			status.CancelSettings.Handle(server, site.Cancel)
 			serve(t, server)

@@ -15,8 +15,11 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/operator"
 	"cistern/agent/service"
+	"cistern/agent/settings"
 	"cistern/agent/site"
+	"cistern/agent/status"
 	"cistern/agent/update"
+	"cistern/agent/users"
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/sitekey"
 )
@@ -217,7 +220,7 @@ func (i *siteInit) installHere(c *cobra.Command) error {
 		return err
 	}
 	// The first gateway forms the site alone, so that its devices don't wait for the others.
-	conf, err := g.install("site-init", files, site.Memory{Expect: new(1)})
+	conf, err := g.install(c, "site-init", files, site.Memory{Expect: new(1)})
 	if err != nil {
 		return err
 	}
@@ -232,7 +235,45 @@ func (i *siteInit) installHere(c *cobra.Command) error {
 	if client == nil {
 		return err
 	}
+	if err := i.adopt(c, client); err != nil {
+		writeLine(out, "Warning: other gateways won't get this one's users or site config yet: %s. `cistern status` says what to run.", printable(err.Error()))
+	}
 	return printInvitation(c, client, inviteValid, files[update.PublicFile])
+}
+
+// adopt signs the users and the site config that the gateway had as a standalone one. Otherwise the gateways that join would
+// ignore them.
+func (i *siteInit) adopt(c *cobra.Command, client *status.Client) error {
+	ctx, out := c.Context(), c.OutOrStdout()
+	store, err := openUserStore(ctx, client, &remote{operator: i.key}, true)
+	if err != nil {
+		return err
+	}
+	change, err := newConfigChange(ctx, &rolloutFlags{within: settings.TrialDefault, force: true}, client, nil) // no value changes
+	if err != nil {
+		return err
+	}
+	own := slices.DeleteFunc(slices.Clone(store.Users), func(e users.Entry) bool { return e.FollowsFile || e.IsIgnored })
+	if len(own) == 0 && change.site.Inherited == nil {
+		return nil
+	}
+	if change.key, err = store.operatorKey(); err != nil {
+		return err
+	}
+	if len(own) > 0 {
+		if err := store.put(ctx, hashesOf(own), change.key); err != nil {
+			return err
+		}
+		writeLine(out, "The site has the gateway's users: see `cistern user`.")
+	}
+	if change.site.Inherited == nil {
+		return nil
+	}
+	if change.next, err = change.draft.Document(change.site.ID, change.site.NextRevision(), change.flags.within); err != nil {
+		return err
+	}
+	writeLine(out, "The site gets the gateway's site config: see `cistern config show --site-only`.")
+	return change.rollOut(c)
 }
 
 // makeFiles returns the files for the gateway's folder, and the paths of the operator's keys that are on this machine.

@@ -12,11 +12,11 @@ import (
 	"net/netip"
 	"path"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/pelletier/go-toml/v2"
 	"github.com/spf13/cobra"
 
 	"cistern/agent"
@@ -30,7 +30,6 @@ import (
 	"cistern/gossip/retry"
 	"cistern/gossip/sitekey"
 	"cistern/gossip/sys"
-	"cistern/gossip/textfile"
 )
 
 const siteJoinHelp = `Join makes this machine a gateway of a site. "cistern site invite" at a gateway
@@ -91,7 +90,8 @@ type joining struct {
 	host  status.Member // the inviting gateway
 	own   string        // the address from which this machine reaches it
 
-	updateKeys []byte // for a new update.pub; nil for none
+	notCopied  []string // the per-gateway options of the inviting gateway
+	updateKeys []byte   // for a new update.pub; nil for none
 }
 
 // fetch gets the offer, and checks that this gateway may join its site.
@@ -160,7 +160,7 @@ func (j *joining) join(c *cobra.Command, name string) error {
 		memory.Expect = new(0)
 	}
 	hadFile := j.read(config.MainFile) != nil
-	conf, err := j.install("site-join", files, memory)
+	conf, err := j.install(c, "site-join", files, memory)
 	if err != nil {
 		return err
 	}
@@ -169,6 +169,9 @@ func (j *joining) join(c *cobra.Command, name string) error {
 		writeLine(j.out, "The former ones are kept in %s.", service.BackupFolder)
 	} else if hadFile {
 		writeLine(j.out, "Replaced files are kept as *%s.", formerSuffix)
+	}
+	if others := slices.DeleteFunc(j.notCopied, func(key string) bool { return strings.HasPrefix(key, "gateway.") }); len(others) > 0 {
+		writeLine(j.out, "Not copied, since each gateway has its own: %s. Set them in %s if this one needs them.", printable(strings.Join(others, ", ")), j.path(config.OverlayFile))
 	}
 	if err := j.inData(&conf, func() error {
 		printSiteAddress(j.out, &conf)
@@ -318,12 +321,6 @@ func printSiteAddress(out io.Writer, c *config.Config) {
 	}
 }
 
-// Keys that belong to one gateway. Those in addressKeys have a port, which gateways may share.
-var (
-	ownKeys     = []string{"gateway.name", "gateway.data", "site.advertise", "site.zone", "kafka.advertise", "status.socket"}
-	addressKeys = []string{"site.gossip", "site.listen"}
-)
-
 // makeFiles returns the files of the offer for this gateway's folder, by their names there.
 func (j *joining) makeFiles() (files map[string][]byte, err error) {
 	text, err := j.withoutHost(j.offer.Config)
@@ -355,23 +352,25 @@ func (j *joining) makeFiles() (files map[string][]byte, err error) {
 
 // withoutHost returns the inviting gateway's configuration without the keys and the address of that gateway.
 func (j *joining) withoutHost(text []byte) (_ []byte, err error) {
-	for _, key := range ownKeys {
-		if value := stringAt(text, key); value == "" || j.isDefault(key, value) {
-			continue
-		}
-		if text, err = service.Remove(text, key); err != nil || stringAt(text, key) != "" {
-			return nil, fmt.Errorf("%s can't be left out: move it into %s there", key, config.OverlayFile)
-		}
-	}
-	for _, key := range addressKeys {
-		host, port, _ := net.SplitHostPort(stringAt(text, key))
-		if ip, _ := netip.ParseAddr(host); host != "" && !ip.IsLoopback() && !ip.IsUnspecified() {
-			text = replaceString(text, stringAt(text, key), ":"+port)
+	c, _ := config.Parse(config.MainFile, text) // install reports errors
+	options := c.PerGatewayOptions(text)
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		value, _ := options[key].(string)
+		host, port, _ := net.SplitHostPort(value)
+		ip, _ := netip.ParseAddr(host)
+		switch {
+		case j.isDefault(key, options[key]):
+		case c.ScopeOf(key) == config.PerGateway || port == "":
+			j.notCopied = append(j.notCopied, key)
+			if text, err = service.Remove(text, key); err != nil || c.PerGatewayOptions(text)[key] != nil {
+				return nil, fmt.Errorf("%s can't be left out: move it into %s there", key, config.OverlayFile)
+			}
+		case host != "" && !ip.IsLoopback() && !ip.IsUnspecified():
+			text = replaceString(text, value, ":"+port)
 		}
 	}
 	// A listener on one address must not get all addresses: it may have no users.
 	host, _, _ := net.SplitHostPort(j.host.Address)
-	c, _ := config.Parse(config.MainFile, text) // install reports errors
 	for _, address := range append([]string{c.Kafka.Address, c.Status.HTTP}, c.MQTT.Addresses()...) {
 		if h, port, err := net.SplitHostPort(address); err == nil && h == host && !net.ParseIP(h).IsLoopback() {
 			text = replaceString(text, address, net.JoinHostPort(j.own, port))
@@ -380,8 +379,8 @@ func (j *joining) withoutHost(text []byte) (_ []byte, err error) {
 	return text, nil
 }
 
-// isDefault reports whether a value of ownKeys is right for this gateway, whichever file has it.
-func (j *joining) isDefault(key, value string) bool {
+// isDefault reports whether the value of a per-gateway option is right for this gateway, whichever file has it.
+func (j *joining) isDefault(key string, value any) bool {
 	return key == "gateway.data" && value == config.PackageData && j.service != nil
 }
 
@@ -410,9 +409,12 @@ func (j *joining) nameFor(written string, taken map[string][]byte) (name string,
 
 // keepOwnKeys moves the keys of this gateway from its present cistern.toml into the overlay in files.
 func (j *joining) keepOwnKeys(files map[string][]byte) (err error) {
-	for _, key := range slices.Concat(ownKeys, addressKeys) {
-		value := stringAt(j.read(config.MainFile), key)
-		if value == "" || value == stringAt(files[config.MainFile], key) || j.isDefault(key, value) || stringAt(j.overlay(files), key) != "" {
+	c, _ := config.Parse(config.MainFile, files[config.MainFile]) // install reports errors
+	own, shared, overlay := c.PerGatewayOptions(j.read(config.MainFile)), c.PerGatewayOptions(files[config.MainFile]), c.PerGatewayOptions(j.overlay(files))
+	for _, key := range slices.Sorted(maps.Keys(own)) {
+		value := own[key]
+		isCovered := reflect.DeepEqual(value, shared[key]) || j.isDefault(key, value)
+		if isCovered || overlay[key] != nil {
 			continue
 		}
 		if files[config.OverlayFile], err = service.Set(j.overlay(files), key, value); err != nil {
@@ -428,16 +430,6 @@ func (j *joining) overlay(files map[string][]byte) []byte {
 		return text
 	}
 	return j.read(config.OverlayFile)
-}
-
-// stringAt returns the string at a key like site.zone in a TOML text, or "".
-func stringAt(text []byte, key string) string {
-	var values map[string]any
-	_ = toml.Unmarshal(textfile.Plain(text), &values) // a text with errors has no values
-	name, key, _ := strings.Cut(key, ".")
-	table, _ := values[name].(map[string]any)
-	value, _ := table[key].(string)
-	return value
 }
 
 // replaceString replaces a string in a TOML text, in whichever table it is.

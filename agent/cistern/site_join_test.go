@@ -104,7 +104,7 @@ func TestInitAndJoin(t *testing.T) {
 	a.addPorts()
 	a.run("a", `kill
 		cistern site init --install --config cistern.toml --site plant-7
-		stdout '^Retained messages go to the site'
+		stdout '^Users and retained messages go to the site'
 		mode site.key 0600
 		start
 		! cistern site init --install --config cistern.toml
@@ -161,7 +161,7 @@ func TestInitAndJoin(t *testing.T) {
 	a.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
 }
 
-// A user in a copied password file is only removed when no gateway has it any more.
+// A user from a password file is removed on all gateways, and a restart with a copy of that file does not bring it back.
 func TestRemoveUserOfCopiedFile(t *testing.T) {
 	t.Parallel()
 	a, b := newMember(t, "a"), newMember(t, "b")
@@ -177,10 +177,10 @@ listener = []
 `)
 	b.run("b", a.invitation()+" --config cistern.toml\nstart")
 	b.awaitInSync(2)
-	for range 2 { // the second time a's own file lacks it
-		a.run("a", "! cistern user remove press\nstderr 'still works at b: '")
-	}
-	b.run("b", "cistern user remove press\nstdout 'press is removed'")
+	a.run("a", "cistern user remove press\nstdout 'press is removed'")
+	b.run("b", "stop\nstart")
+	b.awaitInSync(2)
+	b.run("b", "cistern user\n! stdout 'press'")
 	a.run("a", "! cistern user remove press\nstderr 'no such user'")
 }
 
@@ -206,7 +206,7 @@ func TestInitPrintsConfiguration(t *testing.T) {
 // Keys and addresses of the inviting gateway are not copied, those of this one are kept, and files stay in the folder.
 func TestJoinFiles(t *testing.T) {
 	s := newScript(t)
-	s.unpack("-- cistern.toml --\n[gateway]\nname = 'mine'\ndata = '/mnt/usb'\n-- gateway.toml --\nstatus.cert_file = 'own.pem'\n")
+	s.unpack("-- cistern.toml --\n[gateway]\nname = 'mine'\ndata = '/mnt/usb'\n[site]\nweight = 2\n-- gateway.toml --\nstatus.cert_file = 'own.pem'\n")
 	j := &joining{localGateway: &localGateway{file: filepath.Join(s.dir, "cistern.toml"), service: &service.Service{Folder: "/etc/cistern"}}, own: "10.0.0.12"}
 	j.host.Address = "10.0.0.11:7611"
 	j.offer = &invite.Offer{Config: []byte(`[gateway]
@@ -217,6 +217,9 @@ key_file = "/etc/cistern/site.key"
 gossip = "10.0.0.11:7700"
 advertise = "10.0.0.11"
 zone = "hall-1"
+weight = 3
+[machine]
+hostname = "host"
 [mqtt]
 acl_file = "../../root/.ssh/authorized_keys"
 password_file = "/srv/gateway.toml"
@@ -235,6 +238,7 @@ data = "/var/lib/cistern"
 [site]
 key_file = "/etc/cistern/site.key"
 gossip = ":7700"
+[machine]
 [mqtt]
 acl_file = "authorized_keys"
 password_file = "2-gateway.toml"
@@ -246,9 +250,53 @@ key_file = "2-site.key"
 	if got := string(files["cistern.toml"]); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
-	if overlay := files["gateway.toml"]; stringAt(overlay, "gateway.name") != "mine" || stringAt(overlay, "gateway.data") != "/mnt/usb" || stringAt(overlay, "status.cert_file") != "own.pem" {
-		t.Errorf("the overlay lacks keys of this gateway:\n%s", overlay)
+	overlay, err := config.ParseValues("", files["gateway.toml"])
+	await.NoError(t, err)
+	wantOverlay := map[string]any{"gateway.name": "mine", "gateway.data": "/mnt/usb", "status.cert_file": "own.pem", "site.weight": int64(2)}
+	if got := config.Flatten("", overlay); !maps.Equal(got, wantOverlay) {
+		t.Errorf("got the overlay %v, want %v", got, wantOverlay)
 	}
+}
+
+// The client id of a plain MQTT uplink is for one gateway. That of a bridge is for the whole site.
+func TestJoinCopiesClientIDOfBridgeOnly(t *testing.T) {
+	for topics, want := range map[string]bool{"": false, "topics = ['a/#']\n": true} {
+		j := &joining{localGateway: &localGateway{file: filepath.Join(t.TempDir(), "cistern.toml")}}
+		j.offer = &invite.Offer{Config: []byte("[uplink.mqtt]\nurl = 'mqtt://cloud'\nclient_id = 'pi.cloud'\n" + topics)}
+		files, err := j.makeFiles()
+		await.NoError(t, err)
+		if got := strings.Contains(string(files["cistern.toml"]), "pi.cloud"); got != want {
+			t.Errorf("with %q the client id is copied: %t, want %t", topics, got, want)
+		}
+	}
+}
+
+// The site config and the users of a standalone gateway stay when it becomes a site, and reach the other gateways.
+func TestSiteInheritsConfigAndUsers(t *testing.T) {
+	t.Parallel()
+	a, b := newMember(t, "a"), newMember(t, "b")
+	a.run("a", "cistern operator\nstart\ncistern config set log.level=warn\ncistern user add press-7 --generate\nstop\n-- cistern.toml --\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n")
+	a.addPorts()
+	a.run("a", `cistern site init --install --config cistern.toml --site plant-7
+start
+cistern status
+stdout SETTINGS_INHERITED`)
+	await.True(t, func() bool {
+		d, err := a.status()
+		return err == nil && slices.Equal(d.Site.UsersUnsigned, []string{"press-7"})
+	}, "the user to be stored")
+	a.run("a", `cistern user sign --yes
+cistern config set mqtt.acl_file=acl --yes
+! stdout '^-level'
+-- acl --
+topic #`)
+	b.addPorts()
+	b.run("b", a.invitation()+" --config cistern.toml\nstart")
+	await.True(t, func() bool { d, err := b.status(); return err == nil && hasSettings(d, 1) }, "the site config at the new gateway")
+	b.run("b", `cistern config show
+stdout '^level = "warn" +# site config$'
+cistern user
+stdout '^press-7$'`)
 }
 
 func TestJoinWarnsOfACertificateForOtherGateways(t *testing.T) {

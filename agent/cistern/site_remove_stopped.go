@@ -28,7 +28,7 @@ type stoppedMember struct {
 
 // stoppedMember reads the metadata of the gateway that the flags name.
 func (r *removal) stoppedMember() (*stoppedMember, error) {
-	c, err := r.gateway.loadExisting()
+	c, err := r.gateway.loadStopped()
 	if err != nil {
 		return nil, err
 	}
@@ -67,6 +67,7 @@ func (r *removal) leaveSite(c *cobra.Command, s *stoppedMember) error {
 	if err := confirm(c, name); err != nil {
 		return err
 	}
+	auditOffline(c, s.config.Gateway.Data, "site.leave", nil)
 	if err := agent.ForgetSite(s.config); err != nil {
 		return err
 	}
@@ -95,6 +96,7 @@ func (r *removal) recoverSite(c *cobra.Command, s *stoppedMember) error {
 	if err := confirm(c, s.config.Gateway.Site); err != nil {
 		return err
 	}
+	auditOffline(c, s.config.Gateway.Data, "site.recover", map[string][]string{"gone": r.names})
 	done, err := agent.RecoverSite(s.config, self)
 	if err != nil {
 		return err

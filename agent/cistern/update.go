@@ -28,7 +28,8 @@ Without that file, the command signs with update.key beside the site's key.
 An older version needs --downgrade, and always that key.
 
 Each gateway runs the new version on trial. The version stays when the gateway
-has accepted devices, with all of its replicas in sync, for 30 seconds. If that
+has passed the health check for 30 seconds: its replicas are in sync, and
+whatever flowed before flows again, from the devices to the upstream. If that
 does not happen within 5 minutes, or the power fails, the gateway goes back to
 the former version by itself. Ctrl-C does not stop a trial.
 
@@ -55,6 +56,7 @@ func newUpdate() *cobra.Command {
 	c.Flags().StringVar(&f.key, "update-key", "", "sign the package with this key `FILE`")
 	downgradeFlag(c, &f.downgrade)
 	c.Flags().BoolVar(&f.dry, "dry-run", false, "show the order, and change nothing")
+	c.Flags().BoolVar(&f.force, "force", false, "keep the version even if less flows than before")
 	c.Flags().BoolVar(&f.only, "only", false, "only this gateway, whatever the state of its site")
 	c.AddCommand(newUpdateKeygen(), newUpdateSign())
 	c.AddCommand(installerCommands()...)
@@ -63,6 +65,7 @@ func newUpdate() *cobra.Command {
 
 // updateFlags holds the flags of `cistern update`.
 type updateFlags struct {
+	force bool
 	gatewayFlags
 	key, downgrade string
 	dry, only      bool

@@ -53,13 +53,19 @@ func (u *updater) apply(ctx context.Context, s *status.UpdateState) error {
 		return withHint(fmt.Errorf("%s: %w", u.name, err), "the gateway continues with version "+printable(s.Version))
 	}
 	u.progress.printLine("%s: the package is verified", u.name)
+	before := new(status.Flow)
+	if !u.file.isForced { // before the evacuation, which moves the devices
+		if before, err = status.GetFlow.Send(ctx, u.client); err != nil {
+			u.progress.printLine("%s: not checked: whether all that flows now still flows", u.name) // its version may be too old
+		}
+	}
 	if u.beforeRestart != nil {
 		if err := u.beforeRestart(ctx); err != nil {
 			return err
 		}
 	}
 	// The gateway stops after this request, so its answer may be lost.
-	if err := status.InstallUpdate.Send(ctx, u.client, status.InstallOrder{Version: u.file.Version}); err != nil && !errors.Is(err, status.ErrHungUp) {
+	if err := status.InstallUpdate.Send(ctx, u.client, status.InstallOrder{Version: u.file.Version, Before: before}); err != nil && !errors.Is(err, status.ErrHungUp) {
 		return u.installError(ctx, err)
 	}
 	return u.awaitResult(ctx, s.Last.ID)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/config"
 	"cistern/agent/operator"
 	"cistern/agent/settings"
 	"cistern/agent/status"
@@ -59,6 +60,7 @@ func TestSignForFalseGateway(t *testing.T) {
 	status.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*users.List, error) { return gateway.Users(ctx) })
 	status.PutUsers.Handle(server, gateway.PutUsers)
 	status.GetSettings.Handle(server, gateway.Settings)
+	server.Layers = func() config.Layers { return config.Layers{} }
 	serve(t, server)
 
 	own, other := user(anna, "press-1", "old", 1), user(ben, "press-2", "x", 7)

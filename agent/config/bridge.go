@@ -153,6 +153,10 @@ func (d *document) addBridgeRoutes(c *Config) {
 		s, isDeclared := c.Stream(stream)
 		return !isDeclared || s.Drains()
 	}
+	if i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == metadata.AuditStream && s.Drains() }); i >= 0 {
+		d.require(isBridged(metadata.AuditStream+"/#"), fmt.Sprintf("stream[%d].drain", i), `add "`+metadata.AuditStream+`/#" to topics in [uplink.mqtt]`,
+			"is true, but the bridge does not send the topics of the audit log")
+	}
 	if !d.isSet("mqtt.route") {
 		c.MQTT.Routes = nil
 	}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"path"
@@ -66,7 +67,9 @@ func LoadForCard(folder, overlay string) (Config, map[string]string, error) {
 
 // LoadStaged is Load for the MainFile of a folder and its overlay, as if the files in staged were copied into that folder. Keys that
 // name such a file get its path in staged.
-func LoadStaged(folder, staged string) (Config, error) {
+//
+// site is the file with the stored site config, or "" for the local config alone.
+func LoadStaged(folder, staged, site string) (Config, error) {
 	current := func(path string) string {
 		name, err := filepath.Rel(folder, path)
 		if _, missing := os.Stat(filepath.Join(staged, name)); err != nil || missing != nil || !filepath.IsLocal(name) {
@@ -85,9 +88,9 @@ func LoadStaged(folder, staged string) (Config, error) {
 	for i := range inputs {
 		inputs[i].file = filepath.Join(folder, filepath.Base(inputs[i].file))
 	}
-	c, d := read(inputs...)
-	if len(d.errors) > 0 {
-		return c, d.err()
+	c, d, err := readWithStored(inputs, site)
+	if err != nil || len(d.errors) > 0 {
+		return c, cmp.Or(err, d.err())
 	}
 	c.resolve(d)
 	for _, f := range c.files() {

@@ -32,14 +32,15 @@ type Config struct {
 	Internal Internal `toml:"internal"`
 
 	stamps  map[string]string // size and time of the files, by key; see namedFile.isStamped
-	from    origin
+	from    Sources
+	layers  *Layers
 	ignored []string // see Ignored
 
 	downlinkError error // see DownlinkError
 }
 
-// origin has the names of the files of a configuration; "" for none.
-type origin struct{ file, overlay string }
+// Sources returns the local config that c was loaded from.
+func (c *Config) Sources() Sources { return c.from }
 
 // Gateway has the names of the gateway and its site, and its data folder.
 type Gateway struct {
@@ -107,12 +108,16 @@ type Log struct {
 	Format string `toml:"format"`
 }
 
-// Stream returns the configuration of a stream, and whether it is declared.
+// Stream returns the configuration of a stream, and whether it is declared. The audit log counts as declared, although it is only
+// created with its first record.
 func (c *Config) Stream(name string) (metadata.StreamConfig, bool) {
 	for _, s := range c.Streams {
 		if s.Name == name {
 			return s, true
 		}
+	}
+	if name == metadata.AuditStream {
+		return metadata.AuditStreamConfig(), true
 	}
 	return metadata.StreamConfig{}, false
 }

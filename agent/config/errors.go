@@ -52,37 +52,45 @@ func (d *document) err() error {
 		return fmt.Sprintf("%t %t %9d %9d %s %s", e.Problem != unknownKey, e.File != d.file, e.Line, e.Column, e.Key, e.Problem)
 	}
 	slices.SortFunc(d.errors, func(a, b *Error) int { return strings.Compare(order(a), order(b)) })
+	for _, e := range d.errors {
+		if d.settings != "" && cmp.Or(e.File, d.settings) == d.settings { // nobody edits that file
+			e.File, e.Line, e.Column = SiteConfigName, 0, 0
+		}
+	}
 	return d.errors
 }
 
 // fail adds an error about the key at path. If the key is not in a file, the error has the place of its
 // table.
 func (d *document) fail(path, hint, problem string, args ...any) {
-	at, written := d.at[path]
-	for place := path; !written && place != ""; at, written = d.at[place] {
-		place = place[:max(0, strings.LastIndexAny(place, ".["))]
-	}
-	if !written {
+	at := d.positionOf(path)
+	d.errors = append(d.errors, &Error{at.file, at.line, at.column, path, fmt.Sprintf(problem, args...), hint})
+}
+
+// positionOf returns the place of a key, or else that of its table, or else only the name of the first file.
+func (d *document) positionOf(path string) position {
+	at, ok := nearest(d.at, path)
+	if !ok {
 		at.file = d.file
 	}
-	d.errors = append(d.errors, &Error{at.file, at.line, at.column, path, fmt.Sprintf(problem, args...), hint})
+	return at
+}
+
+// nearest returns the place of a key, or else that of the closest table or list around it.
+func nearest(at map[string]position, path string) (position, bool) {
+	for ; path != ""; path = path[:max(0, strings.LastIndexAny(path, ".["))] {
+		if place, ok := at[path]; ok {
+			return place, true
+		}
+	}
+	return position{}, false
 }
 
 const unknownKey = "unknown key"
 
-// removed has the keys and the values that earlier versions had, each with its replacement.
-var removed = map[string]string{
-	"uplink.nats":                   `a nats-server takes records over MQTT: write [uplink.mqtt] with url = "mqtt://HOST:1883", see docs/centre.md`,
-	"uplink.kafka.mode=transaction": `write mode = "sequence", which also stores each record once, and needs the right READ on the topics`,
-}
-
 // failKey adds an error about an unknown key. Its hint is a similar key, or the table to which the key
 // belongs.
 func (d *document) failKey(table, key string, known []declaration) {
-	if instead, ok := removed[join(table, key)]; ok {
-		d.fail(join(table, key), instead, "was removed")
-		return
-	}
 	var names []string
 	for _, k := range known {
 		if k.key != internalTable {
@@ -109,10 +117,6 @@ func (d *document) failKey(table, key string, known []declaration) {
 
 // failValue adds an error about a value that is not allowed.
 func (d *document) failValue(path string, v any, k declaration) {
-	if instead, ok := removed[fmt.Sprint(path, "=", v)]; ok {
-		d.fail(path, instead, "%q was removed", v)
-		return
-	}
 	example := strings.NewReplacer(`""`, `"..."`, "[]", `["..."]`).Replace(k.example)
 	problem, hint := "must look like "+example, ""
 	if k.allowed != "" {

@@ -67,16 +67,19 @@ func (f *namedFile) missingHint() string {
 func (c *Config) resolve(d *document) {
 	paths := []namedFile{{&c.Gateway.Data, "gateway.data"}, {&c.Status.Socket, "status.socket"}}
 	for _, f := range append(paths, c.files()...) {
-		at, written := d.at[f.key]
-		if !written {
-			at.file = d.file
+		at := position{file: d.file}
+		if _, isSet := d.written[f.key]; isSet {
+			at = d.positionOf(f.key)
+		}
+		if name, isLocal := strings.CutPrefix(*f.path, LocalFilePrefix); isLocal && at.file == d.settings {
+			*f.path, at.file = name, d.file
 		}
 		if *f.path != "" && !filepath.IsAbs(*f.path) {
 			*f.path = filepath.Join(filepath.Dir(at.file), *f.path)
 		}
 	}
 	// The package's service can't write beside its configuration.
-	if folder, _ := filepath.Abs(filepath.Dir(d.file)); folder == PackageFolder && !d.isSet("gateway.data") {
+	if folder, _ := filepath.Abs(filepath.Dir(d.file)); d.file != "" && folder == PackageFolder && !d.isSet("gateway.data") {
 		if _, err := os.Stat(c.Gateway.Data); err != nil {
 			c.Gateway.Data = PackageData
 		}

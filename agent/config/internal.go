@@ -20,7 +20,7 @@ const internalTable = "internal"
 
 // internalKeys declares the keys of Internal, in the format of the sample. No command prints them.
 const internalKeys = `
-[internal]
+[internal]  # local
 # memory_limit = "28MiB"   # 0 to 1TiB
 # segment_bytes = "4MiB"   # 2MiB to 64MiB
 # scrub_every = "7d"       # 0s to 365d

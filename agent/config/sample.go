@@ -11,7 +11,7 @@ import (
 )
 
 // Sample documents and declares all keys. Lines with ## are comments. Lines with a single # have a key
-// with its default, and at the end the allowed values. Two empty lines end a section.
+// with its default, and at the end the allowed values and its Scope. Two empty lines end a section.
 //
 //go:embed sample.toml
 var Sample string
@@ -36,6 +36,7 @@ type declaration struct {
 	example    string // such as filter = "#"
 	allowed    string // such as "auto", 10ms to 1m; "" if every value of its type is allowed
 	required   bool   // if its table is in the file
+	scope      string // one of the keys of scopes; "" for that of its table
 }
 
 // readSample returns the declarations in the order of the sample, and the defaults.
@@ -51,6 +52,7 @@ var readSample = sync.OnceValues(func() (declarations []declaration, defaults ma
 		d.table, d.key = split(path)
 		example, allowed, _ := strings.Cut(lines[at.line-1], "  # ")
 		d.example = strings.TrimSpace(example)
+		allowed, d.scope = cutScope(allowed)
 		d.allowed, d.required = strings.CutPrefix(allowed, "required")
 		d.allowed = strings.TrimPrefix(d.allowed, ": ")
 		declarations = append(declarations, d)

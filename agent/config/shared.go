@@ -9,16 +9,16 @@ import (
 )
 
 // Folder returns the folder of the configuration's file.
-func (c *Config) Folder() string { return filepath.Dir(c.from.file) }
+func (c *Config) Folder() string { return filepath.Dir(c.from.File) }
 
 // Shared returns the files that another gateway of the site needs, as they are on flash now: the text of the configuration
 // without the overlay, and the files that it names, by their paths as they are written. It returns an error if the
 // configuration has errors by now.
 func (c *Config) Shared() (text []byte, files map[string][]byte, err error) {
-	if _, err := Load(c.from.file, c.from.overlay); err != nil {
+	if _, err := c.from.Effective(); err != nil {
 		return nil, nil, err
 	}
-	inputs, err := readInputs(c.from.file)
+	inputs, err := readInputs(c.from.File)
 	if err != nil {
 		return nil, nil, err
 	}

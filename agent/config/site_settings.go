@@ -3,32 +3,52 @@ package config
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
+	"syscall"
 )
 
-// ownKeys are the keys and tables that belong to one gateway, so the site's settings can't have them.
-var ownKeys = []string{"gateway", "site", "board", "machine", internalTable, "status.socket", "kafka.advertise", "uplink.mqtt.client_id"}
+// SiteConfigName stands for the file of the site config in errors.
+const SiteConfigName = "site config"
 
-// settingsName stands for the file of the site's settings in errors.
-const settingsName = "the site's settings"
+// The site config in a data directory. Each of the two directories has SiteConfigFile, and the files that it names.
+const (
+	SiteConfigDir      = "settings"     // in effect
+	CommittedConfigDir = "settings.old" // exists during a rollout, and has the config to which the gateway would roll back
+	SiteConfigFile     = "site.toml"
+)
 
-// WithSettings reads the files of c again, and a file with the settings of the site. These override the keys of
-// the other files. A stream in the settings overrides keys of the stream with its name; other lists of tables
-// replace those of the other files. If settings is "", WithSettings only reads the files again.
-func (c *Config) WithSettings(settings string) (Config, error) {
-	next, err := load(c.from.file, c.from.overlay, settings)
-	next.Gateway.Data = c.Gateway.Data // the flag --data may have set it
-	all, _ := errors.AsType[Errors](err)
-	for _, e := range all {
-		if e.File == settings || e.File == "" {
-			e.File, e.Line, e.Column = settingsName, 0, 0
+// Words that only the site config has.
+const (
+	// IgnoreLocalKey lists options and tables of the local config that don't apply, such as "mqtt.acl_file" or
+	// "stream.alarms.retention". They get their defaults, unless the site config sets them.
+	IgnoreLocalKey = "ignore_local"
+	// LocalFilePrefix begins a path that starts at each gateway's local config. Other paths name files of the site config.
+	LocalFilePrefix = "local:"
+)
+
+// CommittedSiteConfig returns the path of the site config that a gateway starts with, or "" if it has none.
+func CommittedSiteConfig(data string) (string, error) {
+	for _, dir := range []string{CommittedConfigDir, SiteConfigDir} {
+		file := filepath.Join(data, dir, SiteConfigFile)
+		switch _, err := os.Stat(file); {
+		case err == nil:
+			return file, nil
+		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
+			return "", fmt.Errorf("can't read the site config, which overrides the local one: %w", err)
 		}
 	}
-	return next, err
+	return "", nil
 }
+
+// Ignored returns the options in the stored site config that this version does not know. They are no errors: a gateway that does
+// not start could never get a corrected site config.
+func (c *Config) Ignored() []string { return c.ignored }
 
 // MoveFiles replaces the folder from by to in the paths of all files that c names.
 func (c *Config) MoveFiles(from, to string) {
@@ -42,48 +62,100 @@ func (c *Config) MoveFiles(from, to string) {
 // IsFileKey reports whether a key, such as mqtt.acl_file, names a file.
 func IsFileKey(key string) bool { return strings.HasSuffix(key, "_file") }
 
-// addSettings adds the site's settings to the values of the other files. It reports keys that belong to one gateway.
-func (d *document) addSettings(in input, settings map[string]any, others []map[string]any) {
-	at := positions(in)
-	site, _ := settings["site"].(map[string]any)
-	isOnlyAddress := len(site) == 1 && site["address"] != nil // the one key of [site] that is for the whole site
-	for _, key := range ownKeys {
-		if place, ok := at[key]; ok && (key != "site" || !isOnlyAddress) {
-			d.at[key] = place
-			d.fail(key, "set it in the configuration file of each gateway", "belongs to one gateway, and can't be set for the site")
+// ignoreLocal removes the options in the site config's IgnoreLocalKey from the layers of the local config.
+func (d *document) ignoreLocal(site *layer, local []layer) {
+	list, isList := site.values[IgnoreLocalKey].([]any)
+	if !isList {
+		return // readTable reports any other value
+	}
+	delete(site.values, IgnoreLocalKey)
+	for _, entry := range list {
+		path, _ := entry.(string)
+		for _, l := range local {
+			l.remove(path)
 		}
 	}
-	if merged, numbers := mergeStreams(settings["stream"], others); merged != nil {
-		settings["stream"] = merged
-		at = renumber(at, "stream", numbers)
-	}
-	for path := range at {
-		if list, isEntry := strings.CutSuffix(path, "[0]"); isEntry && list != "stream" {
-			maps.DeleteFunc(d.at, func(old string, _ position) bool { return strings.HasPrefix(old, list+"[") })
+}
+
+// remove removes an option or a table, except for the options that the site config can't have.
+func (l layer) remove(path string) {
+	table, parent := l.values, ""
+	parts := strings.Split(path, ".")
+	key := parts[len(parts)-1]
+	if streams, _ := table["stream"].([]any); parts[0] == "stream" && len(parts) > 2 {
+		i := StreamIndex(streams, strings.Join(parts[1:len(parts)-1], "."))
+		if i < 0 || key == "name" {
+			return
+		}
+		table, parent = streams[i].(map[string]any), fmt.Sprintf("stream[%d]", i)
+	} else {
+		for _, part := range parts[:len(parts)-1] {
+			table, _ = table[part].(map[string]any)
+			parent = join(parent, part)
 		}
 	}
-	maps.Copy(d.at, at)
+	path = join(parent, key)
+	inner, isTable := table[key].(map[string]any)
+	for name := range inner {
+		l.remove(join(path, name))
+	}
+	if len(inner) > 0 || !isTable && new(Config).ScopeOf(path) != SiteWide {
+		return
+	}
+	delete(table, key)
+	delete(l.at, path)
+	maps.DeleteFunc(l.at, func(p string, _ position) bool { return strings.HasPrefix(p, path+"[") })
+}
+
+// StreamIndex returns the index of a stream in the parsed list [[stream]], or -1.
+func StreamIndex(streams []any, name string) int {
+	return slices.IndexFunc(streams, func(v any) bool { return name != "" && nameOf(v) == name })
+}
+
+// nameOf returns the name in a parsed [[stream]], or "".
+func nameOf(stream any) string {
+	table, _ := stream.(map[string]any)
+	name, _ := table["name"].(string)
+	return name
+}
+
+// readSiteConfig lets the site config override c. A stream overrides options of the stream with its name. Other lists of tables
+// replace those of the local config.
+func (d *document) readSiteConfig(site *layer, local []layer, c *Config) {
+	if merged, numbers := mergeStreams(site.values["stream"], local); merged != nil {
+		site.values["stream"] = merged
+		site.at = renumber(site.at, "stream", numbers)
+	}
+	for path := range site.at {
+		if path != "stream" {
+			maps.DeleteFunc(d.at, func(old string, _ position) bool { return strings.HasPrefix(old, path+"[") })
+		}
+	}
+	maps.Copy(d.at, site.at)
+	next := *c
+	d.readTable("", site.values, reflect.ValueOf(&next).Elem())
+	for path := range Flatten("", site.values) {
+		d.require(next.ScopeOf(path) == SiteWide, path, "set it in the configuration file of each gateway", "belongs to one gateway, and can't be set for the site")
+	}
+	next.Gateway = c.Gateway // also after that error, the result has to name the right data directory
+	*c = next
 }
 
 // mergeStreams returns the streams of the other files with the keys of the site's settings. numbers has the new number of
 // each stream in the settings. mergeStreams returns nil if the settings have no valid list of streams.
-func mergeStreams(settings any, others []map[string]any) (merged []any, numbers []int) {
+func mergeStreams(settings any, others []layer) (merged []any, numbers []int) {
 	list, _ := settings.([]any)
 	if len(list) == 0 {
 		return nil, nil
 	}
 	for _, file := range others {
-		if streams, ok := file["stream"].([]any); ok {
+		if streams, ok := file.values["stream"].([]any); ok {
 			merged = slices.Clone(streams)
 		}
 	}
 	for _, entry := range list {
 		stream, _ := entry.(map[string]any)
-		same := func(other any) bool {
-			o, ok := other.(map[string]any)
-			return ok && stream != nil && o["name"] == stream["name"]
-		}
-		i := slices.IndexFunc(merged, same)
+		i := StreamIndex(merged, nameOf(entry))
 		if i < 0 {
 			i = len(merged)
 			merged = append(merged, entry)

@@ -47,7 +47,7 @@ func loadWith(t *testing.T, base, settings string) (Config, error) {
 	if err != nil && !strings.Contains(err.Error(), "none") {
 		t.Fatal(err)
 	}
-	return c.WithSettings(own)
+	return c.Sources().WithSiteConfig(own, false)
 }
 
 func TestSettingsOverrideFile(t *testing.T) {
@@ -78,7 +78,7 @@ address = "127.0.0.1:3"
 	if len(c.MQTT.Listeners) != 1 || c.MQTT.Listeners[0].Address != "127.0.0.1:3" || c.MQTT.Routes[0].Filter != "a/#" {
 		t.Errorf("lists: got %+v, %+v; want the listener of the settings and the routes of the file", c.MQTT.Listeners, c.MQTT.Routes)
 	}
-	if without, err := c.WithSettings(""); err == nil || without.MQTT.KeepAlive != 30*time.Minute {
+	if without, err := c.Sources().Local(); err == nil || without.MQTT.KeepAlive != 30*time.Minute {
 		t.Errorf("without settings: got %s, %v; want the file's value, and the error about its missing certificate", without.MQTT.KeepAlive, err)
 	}
 	c.MoveFiles(filepath.Dir(c.MQTT.ACLFile), "/elsewhere")
@@ -97,18 +97,18 @@ func TestSettingsWithoutFile(t *testing.T) {
 func TestSettingsErrors(t *testing.T) {
 	base := strings.ReplaceAll(settingsBase, "cert_file = \"none\"\nkey_file = \"none\"\n", "")
 	for settings, want := range map[string]string{
-		"gateway.name = 'x'":         "the site's settings: gateway: belongs to one gateway, and can't be set for the site",
-		"[kafka]\nadvertise = 'x'":   "the site's settings: kafka.advertise: belongs to one gateway",
-		"[status]\nsocket = '/x'":    "the site's settings: status.socket: belongs",
-		"site.zone = 'x'":            "the site's settings: site: belongs",
-		"mqtt.keep_alive_max = '1x'": "the site's settings: mqtt.keep_alive_max: ",
+		"gateway.name = 'x'":         "site config: gateway.name: belongs to one gateway, and can't be set for the site",
+		"[kafka]\nadvertise = 'x'":   "site config: kafka.advertise: belongs to one gateway",
+		"[status]\nsocket = '/x'":    "site config: status.socket: belongs",
+		"site.zone = 'x'":            "site config: site.zone: belongs",
+		"mqtt.keep_alive_max = '1x'": "site config: mqtt.keep_alive_max: ",
 		"mqtt.keepalive_max = '1h'":  `did you mean "keep_alive_max"?`,
-		"stream = 5":                 "the site's settings: stream: is 5",
-		"[[stream]]\nname = 'values'\nreplicas = 2\nmin_insync = 3":         "the site's settings: stream[1].min_insync: is 3; at most 2",
-		"[[mqtt.route]]\nfilter = '#'\nstream = 'alarm'":                    `the site's settings: mqtt.route[0].stream: stream "alarm" is not declared (did you mean "alarms"?)`,
-		"[[mqtt.listener]]\naddress = '127.0.0.1:1'\ncert_file = 'missing'": "the site's settings: mqtt.listener[0]",
-		"[site]\naddress = '10.0.0.10/24'\nzone = 'x'":                      "the site's settings: site: belongs",
-		"log = [": "the site's settings: ",
+		"stream = 5":                 "site config: stream: is 5",
+		"[[stream]]\nname = 'values'\nreplicas = 2\nmin_insync = 3":         "site config: stream[1].min_insync: is 3; at most 2",
+		"[[mqtt.route]]\nfilter = '#'\nstream = 'alarm'":                    `site config: mqtt.route[0].stream: stream "alarm" is not declared (did you mean "alarms"?)`,
+		"[[mqtt.listener]]\naddress = '127.0.0.1:1'\ncert_file = 'missing'": "site config: mqtt.listener[0]",
+		"[site]\naddress = '10.0.0.10/24'\nzone = 'x'":                      "site config: site.zone: belongs",
+		"log = [": "site config: ",
 	} {
 		if _, err := loadWith(t, base, settings); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s:\n got %v\nwant %s", settings, err, want)
@@ -123,7 +123,7 @@ func TestStoredDownlinkWithMQTTUpstream(t *testing.T) {
 	if c.Downlink.Topic != "" || c.Downlink.Allows("press/set") {
 		t.Errorf("the downlink is in effect: %+v", c.Downlink)
 	}
-	const want = "the site's settings: downlink.topic: needs Kafka as the upstream"
+	const want = "site config: downlink.topic: needs Kafka as the upstream"
 	if err := c.DownlinkError(); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("got the error %v, want %s", err, want)
 	}

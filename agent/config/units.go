@@ -57,3 +57,28 @@ func ParseDuration(s string) (time.Duration, error) {
 	}
 	return total, nil
 }
+
+// formatSize returns the shortest exact value for a size: a number of bytes, or a text with a unit.
+func formatSize(bytes int64) any {
+	var best any = bytes
+	for _, u := range sizeUnits {
+		unit := int64(u.bytes)
+		if text := fmt.Sprint(bytes/unit, u.word); bytes%unit == 0 && len(text) < len(fmt.Sprint(best)) {
+			best = text
+		}
+	}
+	return best
+}
+
+// formatDuration returns a text for ParseDuration.
+func formatDuration(d time.Duration) string {
+	for _, u := range []struct {
+		word string
+		unit time.Duration
+	}{{"d", day}, {"h", time.Hour}, {"m", time.Minute}} {
+		if d > 0 && d%u.unit == 0 {
+			return fmt.Sprint(int64(d/u.unit), u.word)
+		}
+	}
+	return d.String()
+}

@@ -10,6 +10,7 @@ import (
 	"cistern/bridge/certs"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
@@ -91,14 +92,27 @@ func (u *Uplink) HasFixedTopic() bool {
 	return u.Centre() == CentreKafka && !strings.Contains(u.Kafka.Topic, "{stream}")
 }
 
-// DrainedStreams returns the names of the declared streams that go upstream, except for that of delivery receipts.
+// DrainedStreams returns the names of the declared streams that go upstream, except for delivery receipts and the audit log.
+// These two have topics of their own.
 func (c *Config) DrainedStreams() (names []string) {
 	for _, s := range c.Streams {
-		if s.Drains() && !metadata.IsOfDownlink(s.Name) {
+		if s.Drains() && !metadata.IsOfDownlink(s.Name) && s.Name != metadata.AuditStream {
 			names = append(names, s.Name)
 		}
 	}
 	return names
+}
+
+// DrainedStreamOf returns the stream through which messages to an MQTT topic go upstream, or "" if they don't.
+func (c *Config) DrainedStreamOf(topic string) string {
+	i := slices.IndexFunc(c.MQTT.Routes, func(r mqtt.Route) bool { return packet.Match(r.Filter, topic) })
+	if i < 0 || c.Uplink.Centre() == CentreNone {
+		return ""
+	}
+	if stream, _ := c.Stream(c.MQTT.Routes[i].Stream); stream.Drains() {
+		return stream.Name
+	}
+	return ""
 }
 
 // SASL has the gateway's login at the Kafka cluster. It is not used if Mechanism is empty.
@@ -174,6 +188,9 @@ func (c *Config) CheckStreamTopic(stream string) error {
 	if strings.Contains(topic, metadata.ReceiptsStream) {
 		return fmt.Errorf("would be drained to the Kafka topic %q, which is named like those of delivery receipts", topic)
 	}
+	if strings.Contains(topic, metadata.AuditStream) && stream != metadata.AuditStream {
+		return fmt.Errorf("would be drained to the Kafka topic %q, which is named like those of audit logs", topic)
+	}
 	for _, template := range []string{c.Downlink.Topic, DefaultCommandTopic} {
 		if isMatch, _ := path.Match(strings.ReplaceAll(template, "{site}", "?*"), topic); isMatch {
 			return fmt.Errorf("would be drained to the Kafka topic %q, which is named like those of commands (%q)", topic, template)
@@ -187,23 +204,27 @@ func (c *Config) HasSiteName() bool { return c.Gateway.Site != Default().Gateway
 
 // LoadKafka reads the sections [uplink.kafka] and [uplink.proxy] of a configuration. Errors in other sections are ignored.
 // So the file of a gateway can be used on a machine that lacks the files and addresses in them.
-func LoadKafka(file string) (Uplink, error) {
-	c, err := loadSections([]string{file}, CentreKafka, "uplink.kafka", "uplink.proxy")
+// site is the file with the gateway's stored site config, or "".
+func LoadKafka(file, site string) (Uplink, error) {
+	c, err := loadSections([]string{file}, site, CentreKafka, "uplink.kafka", "uplink.proxy")
 	return c.Uplink, err
 }
 
 // LoadCentre is LoadKafka for a sender of commands. It also reads the rest of [uplink] and [downlink]. The site may lack a name.
-func LoadCentre(file string) (Config, error) {
-	return loadSections([]string{file, DefaultOverlay(file)}, CentreNone, "uplink", "downlink")
+func LoadCentre(file, site string) (Config, error) {
+	return loadSections([]string{file, DefaultOverlay(file)}, site, CentreNone, "uplink", "downlink")
 }
 
 // loadSections reads files, and ignores the errors in keys without one of the prefixes. It requires a centre: of a kind, or any for CentreNone.
-func loadSections(files []string, kind string, prefixes ...string) (Config, error) {
+func loadSections(files []string, site, kind string, prefixes ...string) (Config, error) {
 	inputs, err := readInputs(files...)
 	if err != nil {
 		return Config{}, err
 	}
-	c, d := read(inputs...)
+	c, d, err := readWithStored(inputs, site)
+	if err != nil {
+		return Config{}, err
+	}
 	c.resolve(d)
 	c.validateFiles(d)
 	d.errors = slices.DeleteFunc(d.errors, func(e *Error) bool {

@@ -98,7 +98,7 @@ func TestLoadKafka(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(dir, "f")
 			await.NoError(t, os.WriteFile(file, []byte(test.text), 0o600))
-			u, err := LoadKafka(file)
+			u, err := LoadKafka(file, "")
 			k := u.Kafka
 			if test.want == "" && (err != nil || !slices.Equal(k.Brokers, []string{"a:1"}) || !k.TLS.Enabled) {
 				t.Errorf("got %+v, %v", k, err)
@@ -108,7 +108,7 @@ func TestLoadKafka(t *testing.T) {
 			}
 		})
 	}
-	if _, err := LoadKafka(filepath.Join(dir, "none")); !errors.Is(err, ErrNoFile) {
+	if _, err := LoadKafka(filepath.Join(dir, "none"), ""); !errors.Is(err, ErrNoFile) {
 		t.Errorf("without the file: got %v", err)
 	}
 }

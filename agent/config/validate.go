@@ -158,7 +158,9 @@ func (d *document) validateStreams(streams []metadata.StreamConfig) {
 		err := metadata.ValidateStreamName(s.Name)
 		switch {
 		case s.Name == "": // see validateRequired
-		case metadata.IsReserved(s.Name):
+		case s.Name == metadata.AuditStream && s.Partitions != 1:
+			d.fail(path+".partitions", "", "is %d; the audit log has one partition", s.Partitions)
+		case metadata.IsReserved(s.Name) && s.Name != metadata.AuditStream:
 			d.fail(path+".name", "", "is %q; names that begin with %s are the gateway's own", s.Name, metadata.ReservedPrefix)
 		case err != nil:
 			d.fail(path+".name", "", "%s", err)
@@ -230,6 +232,7 @@ func (d *document) validateRoutes(c *Config) {
 		hint := cmp.Or(didYouMean(r.Stream, names), fmt.Sprintf("add [[stream]] with name = %q", r.Stream))
 		d.require(slices.Contains(names, r.Stream), path+".stream", hint, "stream %q is not declared", r.Stream)
 		d.require(!metadata.IsOfDownlink(r.Stream), path+".stream", "", "is %q; only [downlink] writes to this stream", r.Stream)
+		d.require(r.Stream != metadata.AuditStream, path+".stream", "", "is %q; only the gateway writes to the audit log", r.Stream)
 		s, _ := c.Stream(r.Stream)
 		d.require(!r.Tombstone || s.Partitioner == metadata.PartitionByKey, path+".tombstone", "use the partitioner \"key\" for this stream",
 			"would delete nothing at the centre: partitioner = \"gateway\" puts the records of one key into several partitions")
@@ -351,7 +354,7 @@ func (d *document) validateDownlink(c *Config) {
 		const problem = "needs Kafka as the upstream, since an MQTT broker can't keep commands safely"
 		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/bridges.md`
 		if d.settings != "" && d.at["downlink.topic"].file == d.settings {
-			c.Downlink, c.downlinkError = Downlink{}, &Error{File: settingsName, Key: "downlink.topic", Problem: problem, Hint: hint}
+			c.Downlink, c.downlinkError = Downlink{}, &Error{File: SiteConfigName, Key: "downlink.topic", Problem: problem, Hint: hint}
 			return
 		}
 		d.fail("downlink.topic", hint, problem)

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strconv"
@@ -24,7 +25,8 @@ func (d *document) readTable(path string, values map[string]any, into reflect.Va
 	for key, v := range values {
 		i := slices.IndexFunc(known, func(k declaration) bool { return k.key == key })
 		switch {
-		case i < 0 && IsRetired(join(path, key)): // see Config.Ignored
+		case i < 0 && d.isStored && d.positionOf(join(path, key)).file == d.settings:
+			d.ignored = append(d.ignored, join(path, key))
 		case i < 0:
 			d.failKey(path, key, known)
 		case into.Kind() == reflect.Map:
@@ -32,10 +34,10 @@ func (d *document) readTable(path string, values map[string]any, into reflect.Va
 				into.Set(reflect.MakeMap(into.Type()))
 			}
 			entry := reflect.New(into.Type().Elem()).Elem()
-			d.readValue(join(path, key), v, entry, known[i])
+			d.readOption(join(path, key), v, entry, known[i])
 			into.SetMapIndex(reflect.ValueOf(key), entry)
 		default:
-			d.readValue(join(path, key), v, fieldOf(into, key), known[i])
+			d.readOption(join(path, key), v, fieldOf(into, key), known[i])
 		}
 	}
 }
@@ -62,6 +64,27 @@ var words = map[string]any{
 	"low": true, "high": false, // board.Line.ActiveLow
 }
 
+// readOption is readValue for the value of a key in a table. It replaces environment variables, and records the value for
+// Layers.Text.
+func (d *document) readOption(path string, v any, into reflect.Value, k declaration) {
+	isTable := into.Kind() == reflect.Struct || into.Kind() == reflect.Map || isList(into)
+	if isTable || d.isInValue { // a rule in topics is a table, but it is part of one value
+		d.readValue(path, v, into, k)
+		return
+	}
+	expanded, ok := d.expand(path, v)
+	if !ok {
+		d.written[path] = value{v, v}
+		return
+	}
+	if text, isText := expanded.(string); isText && expanded != v {
+		expanded = convert(text, into)
+	}
+	d.written[path], d.isInValue = value{v, expanded}, true
+	d.readValue(path, expanded, into, k)
+	d.isInValue = false
+}
+
 // readValue sets into to the value v of the key at path, or reports an error.
 func (d *document) readValue(path string, v any, into reflect.Value, k declaration) {
 	got, want := reflect.ValueOf(v).Kind(), into.Kind()
@@ -76,7 +99,7 @@ func (d *document) readValue(path string, v any, into reflect.Value, k declarati
 		into.Set(reflect.ValueOf(words[text]).Convert(into.Type()))
 	case into.CanInt() || into.CanUint():
 		d.readNumber(path, v, into, k)
-	case isList(into) && d.at[path].file != d.file && d.at[path].file != d.settings:
+	case isList(into) && d.isInOverlay(path):
 		d.fail(path, fmt.Sprintf("keep all of [[%s]] in %s", path, d.file), "an overlay can't change a list of tables")
 	case got == reflect.Slice && want == reflect.Slice:
 		d.readList(path, v.([]any), into, k)
@@ -125,6 +148,7 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 		return
 	}
 	into.SetZero()
+	maps.DeleteFunc(d.written, func(p string, _ value) bool { return strings.HasPrefix(p, path+"[") })
 	for i, v := range values {
 		p, entry := fmt.Sprintf("%s[%d]", path, i), reflect.New(into.Type().Elem()).Elem()
 		if rule, isRule := entry.Addr().Interface().(*topicmap.Rule); isRule {
@@ -133,10 +157,14 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 				v = map[string]any{"filter": filter}
 			}
 		} else if isList(into) {
-			d.readTable(p, entryDefaults(p), entry)
+			newDocument().readTable(p, entryDefaults(p), entry)
+			d.written[p] = value{}
 		}
 		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream {
 			s.CommitBytes = metadata.CommitBytesDefault // it has no key
+		}
+		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream && nameOf(v) == metadata.AuditStream {
+			*s = metadata.AuditStreamConfig()
 		}
 		d.readValue(p, v, entry, k)
 		into.Set(reflect.Append(into, entry))

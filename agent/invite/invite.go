@@ -46,6 +46,7 @@ type Host struct {
 	Port    *port.Port
 	Address string // of Port, for other machines
 	Offer   func() (*Offer, error)
+	OnSend  func(to net.Addr) // called before an offer is sent; may be nil
 	Logger  *slog.Logger
 
 	open atomic.Int32
@@ -90,6 +91,8 @@ func (h *Host) send(c net.Conn) {
 	offer, err := h.Offer()
 	if err != nil {
 		offer = &Offer{Error: err.Error()}
+	} else if h.OnSend != nil {
+		h.OnSend(c.RemoteAddr())
 	}
 	err = errors.Join(err, c.SetDeadline(time.Now().Add(offerTime)), json.NewEncoder(c).Encode(offer))
 	if err != nil {

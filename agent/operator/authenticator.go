@@ -70,3 +70,25 @@ func (a *Authenticator) known(first PublicKey) (PublicKeys, error) {
 	}
 	return ParseAll([]string{string(text)})
 }
+
+// Identify names the client at the other side of a connection, for the audit log. Unlike Admit, it never stores a key.
+func (a *Authenticator) Identify(c tls.ConnectionState) string {
+	switch name := sitekey.PeerName(c); name {
+	case guestName:
+		return "holder of the site key"
+	case operatorName:
+	default:
+		return "gateway " + name
+	}
+	client, known := PublicKey{key: [ed25519.PublicKeySize]byte(sitekey.PeerKey(c))}, a.Keys
+	if len(known) == 0 {
+		text, _ := os.ReadFile(a.File) // without it, no key is known
+		known, _ = ParseAll([]string{string(text)})
+	}
+	for _, p := range known {
+		if p.key == client.key {
+			return "operator " + p.Label()
+		}
+	}
+	return "unknown operator key " + client.ID()
+}

@@ -68,18 +68,10 @@ func Dial(ctx context.Context, d *net.Dialer, socket string) (net.Conn, error) {
 	if err != nil || u == nil {
 		return c, err
 	}
-	peer, peerErr := 0, error(nil)
-	raw, err := c.(*net.UnixConn).SyscallConn()
-	if err == nil {
-		err = raw.Control(func(fd uintptr) { peer, peerErr = peerUID(fd) })
-	}
-	if err = errors.Join(err, peerErr); err == nil && peer != u.UID {
-		err = fmt.Errorf("%w: %s leads to a process of %s, but its directory is controlled by %s: restart the gateway",
-			ErrForeignSocket, socket, Name(peer), Name(u.UID))
-	}
-	if err != nil {
+	if peer := sys.PeerUID(c.(*net.UnixConn)); peer != u.UID {
 		c.Close()
-		return nil, err
+		return nil, fmt.Errorf("%w: %s leads to a process of %s, but its directory is controlled by %s: restart the gateway",
+			ErrForeignSocket, socket, Name(peer), Name(u.UID))
 	}
 	return c, nil
 }

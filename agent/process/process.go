@@ -55,3 +55,16 @@ func Restart() error {
 // InContainer reports whether the gateway has a container of its own: it runs from our image, or as process 1. Marks
 // like /.dockerenv don't count, since containers for development and CI have them, too.
 func InContainer() bool { return os.Getenv("CISTERN_CONTAINER") != "" || os.Getpid() == 1 }
+
+// ShareProcessor is for a machine with one processor, while a goroutine computes for long. Go would let that goroutine run for 10 ms
+// at a time without looking at the network, and each message would wait several times. With a second thread, the kernel lets the
+// message go first. That costs some speed, so isComputing = false undoes it.
+func ShareProcessor(isComputing bool) {
+	switch {
+	case runtime.NumCPU() > 1:
+	case isComputing:
+		runtime.GOMAXPROCS(2)
+	default:
+		runtime.SetDefaultGOMAXPROCS()
+	}
+}

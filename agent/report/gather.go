@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"cistern/agent/fleet"
@@ -51,6 +52,7 @@ func (r *Reporter) Status() *status.Document {
 		r.cfg.Site.Describe(d, r.cfg.Outbox.Describe)
 	}
 	d.CountLost()
+	d.Traffic, d.AuditError = r.traffic.update(now, d), r.cfg.AuditError()
 	d.Board = r.describeBoard()
 	d.Settings, d.Downlink = r.cfg.Settings(), r.cfg.Downlink()
 	r.warn(d)
@@ -74,8 +76,9 @@ func (r *Reporter) storageStatus() status.Storage {
 // mqttStatus returns the status of the MQTT server.
 func (r *Reporter) mqttStatus(servers *Servers) status.MQTT {
 	out, server := status.MQTT{Listeners: []status.Listener{}}, servers.MQTT
+	clients := server.ClientsByListener()
 	for i, addr := range server.Addrs() {
-		out.Listeners = append(out.Listeners, status.Listener{Address: addr.String(), Anonymous: r.config.MQTT.Listeners[i].Anonymous})
+		out.Listeners = append(out.Listeners, status.Listener{Address: addr.String(), Anonymous: r.config.MQTT.Listeners[i].Anonymous, Clients: clients[addr.String()]})
 	}
 	out.Clients, out.Problems, out.RefusedKept = int64(server.Connections()), server.Problems(), servers.RefusedKept
 	if r.config.Kafka.Address != "" {
@@ -118,4 +121,17 @@ func (c *Config) reportID() string {
 func ShortID(text string) string {
 	sum := sha256.Sum256([]byte(text))
 	return fmt.Sprintf("%x", sum[:4])
+}
+
+// trafficMeter finds the status.Traffic of a gateway.
+type trafficMeter struct {
+	mu              sync.Mutex
+	stored, drained status.CadenceMeter
+}
+
+func (m *trafficMeter) update(now time.Time, d *status.Document) status.Traffic {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	stored, drained := d.Counts()
+	return status.Traffic{Stored: m.stored.Update(now, stored), Drained: m.drained.Update(now, drained)}
 }

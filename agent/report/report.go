@@ -37,8 +37,9 @@ import (
 
 // Config of a Reporter.
 type Config struct {
-	Incidents *incident.Recorder
-	OpenError func() string // see status.Document
+	Incidents  *incident.Recorder
+	OpenError  func() string // see status.Document
+	AuditError func() string // see status.Document
 
 	File       *config.Config // the gateway's configuration
 	Version    string
@@ -107,6 +108,7 @@ type Reporter struct {
 	warnings   status.Warner
 	lastBoard  atomic.Pointer[status.Board] // nil before the first report of the board
 	received   rateMeter                    // of messages from devices and external brokers
+	traffic    trafficMeter
 	forecaster forecaster
 
 	savingIncidents sync.Mutex

@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/owner"
 	"cistern/gossip/atomicfile"
 	"cistern/gossip/sys"
 )
@@ -55,7 +56,7 @@ func ReadFile(dir, name string) ([]byte, error) {
 func (s *Service) Try(change Change) (config.Config, error) {
 	// Root's $TMPDIR may be closed to that user.
 	return stage("/tmp", s.Folder, change.Files, func(c config.Config, staged string) error {
-		if err := s.share(staged); err != nil {
+		if err := share(staged, s.gid); err != nil {
 			return err
 		}
 		_, errs := s.check(c, staged)
@@ -69,8 +70,8 @@ func (s *Service) Try(change Change) (config.Config, error) {
 	})
 }
 
-// share lets the service's group read a new directory and its files.
-func (s *Service) share(dir string) error {
+// share lets a group read a new directory and its files.
+func share(dir string, gid int) error {
 	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -79,7 +80,7 @@ func (s *Service) share(dir string) error {
 		if entry.IsDir() {
 			mode = dirMode
 		}
-		return errors.Join(os.Lchown(path, 0, s.gid), os.Chmod(path, mode))
+		return errors.Join(os.Lchown(path, 0, gid), os.Chmod(path, mode))
 	})
 }
 
@@ -90,15 +91,29 @@ const fileMode, dirMode fs.FileMode = 0o640, 0o750
 // The new files are in the temporary folder staged while try runs. Their paths are not valid afterwards.
 func Stage(folder string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
 	return stage("", folder, files, func(c config.Config, staged string) error {
-		if err := checkStaged(c, folder, staged); err != nil {
+		user := owner.Find(c.Gateway.Data)
+		if user != nil { // it has to read the new files, as it will in folder
+			if err := share(staged, user.GID); err != nil {
+				return err
+			}
+		}
+		if err := user.Do(func() error { return checkStaged(c, folder, staged) }); err != nil {
 			return err
 		}
 		return try(c, staged)
 	})
 }
 
-// checkStaged returns the error of agent.Check, with the paths that the files will have.
+// checkStaged returns the error of agent.Check for the effective configuration, with the paths that the files will have. The
+// gateway can write its site config, so call it with the permissions of the gateway's user.
 func checkStaged(c config.Config, folder, staged string) error {
+	site, err := config.CommittedSiteConfig(c.Gateway.Data)
+	if site != "" {
+		c, err = config.LoadStaged(folder, staged, site)
+	}
+	if err != nil {
+		return err
+	}
 	if _, err := agent.Check(c); err != nil {
 		return errors.New(strings.ReplaceAll(err.Error(), staged, folder))
 	}
@@ -121,7 +136,7 @@ func stage(parent, folder string, files map[string][]byte, try func(c config.Con
 			return config.Config{}, err
 		}
 	}
-	c, err := config.LoadStaged(folder, staged)
+	c, err := config.LoadStaged(folder, staged, "")
 	if err != nil {
 		return c, err
 	}

@@ -18,7 +18,7 @@ type Change struct {
 	Site     string        `json:"site"`     // its name
 	Revision int64         `json:"revision"` // the time of the signature, in Unix seconds
 	Trial    time.Duration `json:"trial"`
-	Force    bool          `json:"force,omitempty"` // devices need not connect again
+	Force    bool          `json:"force,omitempty"` // the site only has to read commands again
 
 	Whole *Document `json:"whole,omitempty"` // its Text and Files replace all settings; nil if they stay
 	Steps []Step    `json:"steps,omitempty"`
@@ -34,15 +34,13 @@ func (c Change) message() []byte {
 	return b
 }
 
-// Verify returns an error unless one of the operators has signed the change for the site with this name.
-func (c *Change) Verify(operators operator.PublicKeys, site string) error {
-	if _, err := operators.Verify(changeContext, c.message(), c.Signature); err != nil {
-		return err
+// Verify returns the operator who has signed the change for the site with this name, or an error.
+func (c *Change) Verify(operators operator.PublicKeys, site string) (operator.PublicKey, error) {
+	by, err := operators.Verify(changeContext, c.message(), c.Signature)
+	if err == nil && c.Site != site {
+		err = fmt.Errorf("signed for the site %q", c.Site)
 	}
-	if c.Site != site {
-		return fmt.Errorf("signed for the site %q", c.Site)
-	}
-	return nil
+	return by, err
 }
 
 // Order is a Change on its way through the centre.
@@ -78,9 +76,9 @@ func (o *Order) Unset(path string) error {
 }
 
 // Replace implements Editor. All files have to be on this machine.
-func (o *Order) Replace(text, dir string) error {
+func (o *Order) Replace(file, text string) error {
 	draft := newDraft()
-	if err := draft.Replace(text, dir); err != nil {
+	if err := draft.Replace(file, text); err != nil {
 		return err
 	}
 	whole, err := draft.Document("", 0, 0)
@@ -120,16 +118,6 @@ func OpenOrder(sealed []byte, keys []sitekey.Key) (*Order, error) {
 type Derivation struct {
 	Base    *Document `json:"base,omitempty"` // confirmed, signed, without contents; nil for no settings
 	Changes []Change  `json:"changes"`        // in their order; only the first may have Whole
-
-	Before Connections `json:"before"` // at the start of the trial; not signed
-}
-
-// Connections is the state of the site's connections, as far as a trial compares it.
-type Connections struct {
-	HasDevices  bool `json:"devices,omitempty"`
-	ReadsOrders bool `json:"orders,omitempty"`
-	IsStopped   bool `json:"stopped,omitempty"` // the centre refuses the records of a partition
-	IsStuck     bool `json:"stuck,omitempty"`   // records wait for that reason, or for a connection or a retry
 }
 
 // changesMax limits the changes of a Derivation. Each costs every gateway a check of its signature.
@@ -193,7 +181,7 @@ func (v *Derivation) verify(d *Document, operators operator.PublicKeys) error {
 		return operator.ErrSignature
 	}
 	for _, c := range v.Changes {
-		if c.Revision <= revision || c.Verify(operators, v.Last().Site) != nil {
+		if _, err := c.Verify(operators, v.Last().Site); err != nil || c.Revision <= revision {
 			return operator.ErrSignature
 		}
 		revision = c.Revision

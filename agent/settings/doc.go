@@ -8,8 +8,8 @@
 // # Trial
 //
 // Every gateway runs a proposed document on trial: one gateway after the other, each when the one before is back in its
-// site ([MayStart]). The operator's command confirms the document when all gateways run it and still answer. A gateway
-// returns to its former settings by itself if
+// site ([MayStart]). The operator's command confirms the document when all gateways run it and the site passes
+// trial.HealthCheck. A gateway returns to its former settings by itself if
 //
 //   - the document is not confirmed within the trial's time, measured by the monotonic clock;
 //   - the gateway does not start with it, or does not get back into its site;
@@ -23,7 +23,7 @@
 // An unreachable site may also be offline when the operator works. So the operator signs a [Change], not a document,
 // and sends it as one [Order], encrypted with the site's key. The site applies it to its document. The result carries a
 // [Derivation]: the last signed document and the signed changes since. Each gateway checks that in place of a signature. The
-// site confirms the document itself, when all gateways run it and one of them reads orders again: see trial.Settings.TakeOrder.
+// site confirms the document itself, after the same health check: see trial.Settings.TakeOrder.
 //
 //   - The revision of a change is the time of its signature, since the operator does not know the next number. A site takes
 //     only a higher one than all before, so an order that is repeated does nothing. The price: the desk needs a right clock.

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -20,7 +22,7 @@ import (
 type Editor interface {
 	Set(path, value string) error
 	Unset(path string) error
-	Replace(text, dir string) error
+	Replace(file, text string) error
 }
 
 // Draft is a document while an operator changes it.
@@ -30,7 +32,7 @@ type Draft struct {
 }
 
 // ErrNotSet is the error of Unset for a key that the settings don't have.
-var ErrNotSet = errors.New("is not in the site's settings")
+var ErrNotSet = errors.New("is not in the site config")
 
 func newDraft() *Draft { return &Draft{values: map[string]any{}, files: map[string]File{}} }
 
@@ -41,28 +43,24 @@ func Edit(d *Document) (*Draft, error) {
 	return draft, toml.Unmarshal([]byte(d.Text), &draft.values)
 }
 
-// Replace replaces all values by those of a TOML text. Its keys may name files in dir, or else files that
-// the draft has.
-func (d *Draft) Replace(text, dir string) error {
-	next := newDraft()
-	if err := toml.Unmarshal([]byte(text), &next.values); err != nil {
-		return syntaxError(err)
+// Replace replaces all values by those of a TOML text. Its options may name files in the directory of that file, or else files that
+// the draft has. The error is config.Errors.
+func (d *Draft) Replace(file, text string) error {
+	values, err := config.ParseValues(file, []byte(text))
+	if err != nil {
+		return err
 	}
-	if err := next.addFiles(dir, d.files); err != nil {
+	return d.replace(values, &fileSource{file: file, text: text, dir: filepath.Dir(file)})
+}
+
+func (d *Draft) replace(values map[string]any, from *fileSource) error {
+	next := &Draft{values, map[string]File{}}
+	from.known = d.files
+	if err := next.addFiles("", values, from); err != nil {
 		return err
 	}
 	*d = *next
 	return nil
-}
-
-// syntaxError adds the position to an error of the TOML parser.
-func syntaxError(err error) error {
-	e, ok := errors.AsType[*toml.DecodeError](err)
-	if !ok {
-		return err
-	}
-	row, column := e.Position()
-	return fmt.Errorf("line %d, column %d: %s", row, column, strings.TrimPrefix(e.Error(), "toml: "))
 }
 
 // Set sets a key, such as mqtt.keep_alive_max or stream.NAME.commit_window. A value that is not valid TOML is a string. If the
@@ -86,9 +84,6 @@ type Step struct {
 // newStep returns the step for Set. It reads the file that the value names.
 func newStep(path, value string) (Step, error) {
 	key := path[strings.LastIndex(path, ".")+1:]
-	if strings.HasPrefix(path, "stream.") && config.IsRetired("stream."+key) || config.IsRetired(path) {
-		return Step{}, fmt.Errorf("%s %w: the gateway chooses this value", path, config.ErrRetired)
-	}
 	name, _ := parseValue(value).(string)
 	if name == "" || !config.IsFileKey(key) {
 		return Step{Path: path, Value: value}, nil
@@ -97,7 +92,7 @@ func newStep(path, value string) (Step, error) {
 	if err != nil {
 		return Step{}, fmt.Errorf("%s: %w", path, err)
 	}
-	return Step{Path: path, Value: filepath.Base(name), File: new(NewFile(content))}, nil
+	return Step{Path: path, Value: portableName(name), File: new(NewFile(content))}, nil
 }
 
 func (d *Draft) apply(s Step) error {
@@ -120,9 +115,30 @@ func (d *Draft) apply(s Step) error {
 
 // Unset removes a key, a table, or a stream. The gateways' own files then have the value again.
 func (d *Draft) Unset(path string) error {
+	wasIgnored := d.stopIgnoring(path)
+	if err := d.unset(path); !wasIgnored || !errors.Is(err, ErrNotSet) {
+		return err
+	}
+	return nil
+}
+
+// stopIgnoring removes an option, or a table with its options, from config.IgnoreLocalKey. It reports whether one was there.
+func (d *Draft) stopIgnoring(path string) bool {
+	list, _ := d.values[config.IgnoreLocalKey].([]any)
+	rest := slices.DeleteFunc(slices.Clone(list), func(v any) bool { return strings.HasPrefix(fmt.Sprint(v, "."), path+".") })
+	if len(rest) == len(list) {
+		return false
+	}
+	if d.values[config.IgnoreLocalKey] = rest; len(rest) == 0 {
+		delete(d.values, config.IgnoreLocalKey)
+	}
+	return true
+}
+
+func (d *Draft) unset(path string) error {
 	if name, isStream := strings.CutPrefix(path, "stream."); isStream {
 		list, _ := d.values["stream"].([]any)
-		if i := indexOf(list, name); i >= 0 {
+		if i := config.StreamIndex(list, name); i >= 0 {
 			d.values["stream"] = slices.Delete(list, i, i+1)
 			d.removeEmpty(d.values)
 			return nil
@@ -145,7 +161,7 @@ func (d *Draft) removeEmpty(table map[string]any) {
 	for key, v := range table {
 		if inner, ok := v.(map[string]any); ok {
 			d.removeEmpty(inner)
-			if len(inner) == 0 {
+			if len(inner) == 0 && key != "tls" { // that table turns TLS on
 				delete(table, key)
 			}
 		}
@@ -188,7 +204,7 @@ func (d *Draft) find(path string, create bool) (table map[string]any, key string
 // findStream returns the table of a stream. It adds a missing one if create is set.
 func (d *Draft) findStream(name string, create bool) map[string]any {
 	list, _ := d.values["stream"].([]any)
-	if i := indexOf(list, name); i >= 0 {
+	if i := config.StreamIndex(list, name); i >= 0 {
 		return list[i].(map[string]any)
 	}
 	table := map[string]any{"name": name}
@@ -196,14 +212,6 @@ func (d *Draft) findStream(name string, create bool) map[string]any {
 		d.values["stream"] = append(list, table)
 	}
 	return table
-}
-
-// indexOf returns the index of a stream, or -1.
-func indexOf(streams []any, name string) int {
-	return slices.IndexFunc(streams, func(v any) bool {
-		table, _ := v.(map[string]any)
-		return table["name"] == name
-	})
 }
 
 // parseValue returns the value of a TOML expression, or the text itself, as for 64KiB or 1h. Shells remove the quotes of
@@ -227,41 +235,79 @@ func parseValue(text string) any {
 	return parsed.V
 }
 
-// addFiles reads the files that the values name, and replaces their paths by names. A file that is not in dir may be in known.
-func (d *Draft) addFiles(dir string, known map[string]File) error {
-	for _, k := range fileKeys(d.values) {
-		name, err := d.addFileIn(dir, k.path)
-		if f, isKnown := known[k.path]; errors.Is(err, os.ErrNotExist) && isKnown {
-			name, err = d.nameFile(k.path, f), nil
-		}
+// fileSource finds the files that the options of a text name.
+type fileSource struct {
+	file, text string // for the places of errors
+	dir        string // in which relative paths start; "" if they are not allowed
+
+	known  map[string]File // of the site config, by name
+	local  []string        // paths that the gateway's local config names
+	isEdit bool            // a path in local means the gateway's file, even if this machine has one
+
+	read func(path string) (File, error) // nil for files on this machine
+}
+
+// addFiles adds the files that the options in v name, and replaces their paths by names. v is at path in the text.
+func (d *Draft) addFiles(path string, v any, from *fileSource) error {
+	for _, k := range fileKeys(path, v) {
+		name, err := d.addFile(k.path, from)
 		if err != nil {
-			return fmt.Errorf("%s: %w", k.key, err)
+			errs := config.Errors{{File: config.SiteConfigName, Key: k.option, Problem: err.Error()}}
+			config.Layers{}.Locate(errs, from.file, []byte(from.text))
+			return errs
 		}
 		k.table[k.key] = name
 	}
 	return nil
 }
 
-// addFileIn is addFile for a path that may start at dir. If dir is "", only full paths are allowed.
-func (d *Draft) addFileIn(dir, path string) (string, error) {
-	switch {
-	case filepath.IsAbs(path):
-	case dir == "":
-		return "", fmt.Errorf("the site has no file %q; write the full path of a new one: %w", path, os.ErrNotExist)
-	default:
-		path = filepath.Join(dir, path)
+// addFile adds the file at a path, and returns the value that names it in the document.
+func (d *Draft) addFile(path string, from *fileSource) (string, error) {
+	if from.read != nil {
+		f, err := from.read(path)
+		return d.nameFile(portableName(path), f), err
 	}
-	return d.addFile(path)
-}
-
-// addFile reads a file, and returns its name in the document.
-func (d *Draft) addFile(path string) (string, error) {
-	content, err := textfile.Read(path, plainBytesMax)
-	if err != nil {
+	name, isOfSite := strings.CutPrefix(path, config.SiteFilePrefix)
+	known, isKnown := from.known[name]
+	isLocal := slices.Contains(from.local, path)
+	switch {
+	case isOfSite && isKnown:
+		return d.nameFile(name, known), nil
+	case isOfSite:
+		return "", fmt.Errorf("the site config has no file %q; write the path of a file on this machine", name)
+	case strings.HasPrefix(path, config.LocalFilePrefix):
+		return path, nil
+	case isLocal && from.isEdit:
+		return config.LocalFilePrefix + path, nil
+	case !filepath.IsAbs(path) && from.dir == "":
+		return "", fmt.Errorf("the gateway has no file %q; write the full path of a file on this machine", path)
+	}
+	full := path
+	if !filepath.IsAbs(path) {
+		full = filepath.Join(from.dir, path)
+	}
+	content, err := textfile.Read(full, plainBytesMax)
+	switch isMissing := errors.Is(err, os.ErrNotExist); {
+	case isMissing && isKnown:
+		return d.nameFile(name, known), nil
+	case isMissing && isLocal:
+		return config.LocalFilePrefix + path, nil
+	case err != nil:
 		return "", err
 	}
-	return d.nameFile(filepath.Base(path), NewFile(content)), nil
+	return d.nameFile(portableName(path), NewFile(content)), nil
 }
+
+// portableName returns the base of a path, changed to match validFileName.
+func portableName(path string) string {
+	name := strings.TrimLeft(notInFileName.ReplaceAllString(filepath.Base(path), "_"), ".-")
+	if name = name[:min(len(name), 90)]; name == "" || name == textFile {
+		return "file-" + name
+	}
+	return name
+}
+
+var notInFileName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
 
 // nameFile adds a file, and returns its name: base, with a number if another file has that name.
 func (d *Draft) nameFile(base string, f File) string {
@@ -275,7 +321,7 @@ func (d *Draft) nameFile(base string, f File) string {
 
 // dropUnused removes the files that no key names.
 func (d *Draft) dropUnused() {
-	used := fileKeys(d.values)
+	used := fileKeys("", d.values)
 	maps.DeleteFunc(d.files, func(name string, _ File) bool {
 		return !slices.ContainsFunc(used, func(k fileKey) bool { return k.path == name })
 	})
@@ -288,29 +334,33 @@ func (d *Draft) Document(site string, revision int64, trial time.Duration) (*Doc
 	return &Document{Site: site, Revision: revision, Trial: trial, Text: string(text), Files: d.files}, err
 }
 
-// fileKey is a key that names a file.
+// fileKey is an option that names a file.
 type fileKey struct {
 	table     map[string]any
 	key, path string
+	option    string // such as mqtt.listener[0].cert_file
 }
 
-// fileKeys returns the keys that name a file, in the values at any depth.
-func fileKeys(v any) (all []fileKey) {
+// fileKeys returns the options that name a file, in a value at any depth. at is the path of that value.
+func fileKeys(at string, v any) (all []fileKey) {
 	switch v := v.(type) {
 	case []any:
-		for _, entry := range v {
-			all = append(all, fileKeys(entry)...)
+		for i, entry := range v {
+			all = append(all, fileKeys(fmt.Sprintf("%s[%d]", at, i), entry)...)
 		}
 	case map[string]any:
-		for key, value := range v {
-			if path, _ := value.(string); path != "" && config.IsFileKey(key) {
-				all = append(all, fileKey{v, key, path})
+		for _, key := range slices.Sorted(maps.Keys(v)) {
+			option := join(at, key)
+			if path, _ := v[key].(string); path != "" && config.IsFileKey(key) {
+				all = append(all, fileKey{v, key, path, option})
 			}
-			all = append(all, fileKeys(value)...)
+			all = append(all, fileKeys(option, v[key])...)
 		}
 	}
 	return all
 }
+
+func join(table, key string) string { return strings.TrimPrefix(table+"."+key, ".") }
 
 // Streams returns the keys that the document sets, for each of its streams. The document may be nil.
 func (d *Document) Streams() map[string]map[string]any {
@@ -323,6 +373,43 @@ func (d *Document) Streams() map[string]map[string]any {
 	for _, s := range values.Stream {
 		name, _ := s["name"].(string)
 		all[name] = s
+	}
+	return all
+}
+
+// ChangedOptions returns the names of the options that differ between two documents, sorted. A list of tables counts as one option,
+// except for streams. Either document may be nil.
+func ChangedOptions(a, b *Document) (names []string) {
+	before, after := a.options(), b.options()
+	for _, name := range slices.Concat(slices.Collect(maps.Keys(before)), slices.Collect(maps.Keys(after))) {
+		if !reflect.DeepEqual(before[name], after[name]) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// options returns the values of a document by their paths, with checksums in place of the names of files.
+func (d *Document) options() map[string]any {
+	if d == nil {
+		return nil
+	}
+	values, _ := config.ParseValues("", []byte(d.Text)) // the check of the document reports errors
+	for _, k := range fileKeys("", values) {
+		k.table[k.key] = k.path + d.Files[k.path].SHA256
+	}
+	all := config.Flatten("", values)
+	delete(all, "stream")
+	ignored, _ := values[config.IgnoreLocalKey].([]any)
+	delete(all, config.IgnoreLocalKey)
+	for _, name := range ignored {
+		if _, isSet := all[fmt.Sprint(name)]; !isSet {
+			all[fmt.Sprint(name)] = config.IgnoreLocalKey
+		}
+	}
+	for name, stream := range d.Streams() {
+		maps.Copy(all, config.Flatten("stream."+name, stream))
 	}
 	return all
 }

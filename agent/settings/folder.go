@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 
 	"cistern/agent/config"
@@ -23,10 +24,10 @@ import (
 const (
 	stateFile  = "settings.json" // has everything; the others are made from it
 	lockFile   = "settings.lock"
-	filesDir   = "settings" // has textFile, and the files that it names
+	filesDir   = config.SiteConfigDir
 	trialDir   = "settings.new"
-	formerDir  = "settings.old" // the files of the former settings, so that the end of a trial needs no free space
-	textFile   = "site.toml"
+	formerDir  = config.CommittedConfigDir // so that a rollback needs no free space
+	textFile   = config.SiteConfigFile
 	triesMax   = 3 // for a confirmed document that does not work on this gateway
 	hotKey     = "log.level"
 	endedEarly = "the gateway ended during the trial"
@@ -47,6 +48,8 @@ type Refusal struct {
 	Confirmed bool   `json:"confirmed"` // the other gateways use this revision
 	Tries     int    `json:"tries"`
 	Reason    string `json:"reason"`
+	// Restarts is set from the rollback until the restart that it needs. Any other start may follow a repair.
+	Restarts bool `json:"restarts,omitempty"`
 }
 
 // Folder keeps the site's settings in a gateway's data folder, and applies them to its configuration. It allows
@@ -59,6 +62,10 @@ type Folder struct {
 	state   State
 	lock    io.Closer     // nil before there are settings
 	running config.Config // with which this process was started
+	layers  config.Layers // of the configuration in effect
+	ignored []string
+
+	rolledBack *Document // see RolledBackAtStart
 }
 
 // ErrInUse is the error of Open if another process uses the folder.
@@ -69,7 +76,10 @@ func Open(data string, check func(config.Config) error) (*Folder, error) {
 	f := &Folder{data: data, check: check}
 	text, err := os.ReadFile(f.path(stateFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return f, nil
+		if _, err := os.Stat(filepath.Join(f.path(filesDir), textFile)); err != nil {
+			return f, nil
+		}
+		err = nil // recoverState applies: without the site config, the gateway might have no ACL
 	}
 	if err == nil {
 		err = f.takeLock()
@@ -83,22 +93,13 @@ func Open(data string, check func(config.Config) error) (*Folder, error) {
 	return f, nil
 }
 
-// Read returns c with the site's settings that its gateway has used last. It changes nothing, and the gateway may be running.
-func Read(c config.Config) (config.Config, error) {
-	file := filepath.Join(c.Gateway.Data, filesDir, textFile)
-	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-		return c, nil
-	}
-	return c.WithSettings(file)
-}
-
 // HasFile reports whether path is a file of the site's settings in the data folder.
 func HasFile(data, path string) bool {
 	return path != "" && sys.SameFile(filepath.Join(data, filesDir), filepath.Dir(path))
 }
 
-// Path returns the file that has the settings.
-func (f *Folder) Path() string { return f.path(stateFile) }
+// Pattern returns a shell pattern for all files of the site config.
+func (f *Folder) Pattern() string { return f.path(filesDir) + "*" }
 
 // recoverState returns a state for the files that are in effect, or that were before a trial. It replaces a damaged
 // stateFile, so that the gateway can start. The document has revision 0, so the site's settings replace it.
@@ -165,14 +166,16 @@ func (f *Folder) saveOrRefuse(s State) {
 	}
 }
 
-// Start returns the configuration for a gateway that starts: c with the site's settings. If the last process ended during a
-// trial, these are the former ones.
-func (f *Folder) Start(c config.Config) (config.Config, error) {
+// Start returns the effective configuration for a gateway that starts. If the last process ended during a rollout, it rolls that
+// back first.
+func (f *Folder) Start(c config.Sources) (config.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.allowRetry()
 	s := f.state
 	if s.Trial != nil {
 		if s.Started {
+			f.rolledBack = s.Trial
 			s.refuse(endedEarly)
 		}
 		s.Started = s.Trial != nil
@@ -180,36 +183,96 @@ func (f *Folder) Start(c config.Config) (config.Config, error) {
 	}
 	next, err := f.install(c)
 	if err != nil && f.state.Trial != nil {
-		s = f.state
+		s, f.rolledBack = f.state, f.state.Trial
 		s.refuse(err.Error())
 		f.saveOrRefuse(s)
 		next, err = f.install(c)
 	}
-	f.running = next
+	f.running, f.layers, f.ignored = next, next.Layers(), next.Ignored()
 	return next, err
 }
 
-// Reload returns c with the site's settings in effect.
-func (f *Folder) Reload(c config.Config) (config.Config, error) {
+// allowRetry lets a gateway that starts try a committed document again which it had given up: the operator may have corrected the
+// local config or the environment.
+func (f *Folder) allowRetry() {
+	s := f.state
+	if s.Trial != nil || s.Refused == nil || !s.Refused.Confirmed {
+		return
+	}
+	r := *s.Refused
+	if !r.Restarts {
+		r.Tries = min(r.Tries, triesMax-1)
+	}
+	r.Restarts, s.Refused = false, &r
+	f.saveOrRefuse(s)
+}
+
+// RolledBackAtStart returns the document that Start has rolled back, or nil.
+func (f *Folder) RolledBackAtStart() *Document {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.install(c)
+	return f.rolledBack
+}
+
+// Reload returns the effective configuration that the gateway would have if it restarted now, without a rollback.
+func (f *Folder) Reload() (config.Config, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c, err := f.install(f.running.Sources())
+	if err != nil {
+		return c, err
+	}
+	f.layers.Site, f.ignored = c.Layers().Site, c.Ignored() // a change of the site config restarts the gateway if it has to
+	if !f.needsRestart(&c) {
+		f.layers = c.Layers()
+	}
+	return c, nil
+}
+
+// Ignored returns config.Config.Ignored for the site config in effect.
+func (f *Folder) Ignored() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.ignored
+}
+
+// Layers returns the inputs of the configuration in effect.
+func (f *Folder) Layers() config.Layers {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.layers
 }
 
 // InEffect returns the document that the gateway runs, or nil.
 func (s State) InEffect() *Document { return cmp.Or(s.Trial, s.Current) }
 
-// install writes the files of the document in effect, and returns c with it. Files that have not changed are not
-// written again: the gateway would read them again.
-func (f *Folder) install(c config.Config) (config.Config, error) {
+// install writes the files of the document in effect, and returns the configuration with it. Files that have not changed are not
+// written again: the gateway would read them again. Afterwards config.CommittedSiteConfig finds State.Current.
+func (f *Folder) install(c config.Sources) (config.Config, error) {
 	d := f.state.InEffect()
 	if d == nil {
-		return c, nil
+		if err := errors.Join(f.removeDir(filesDir), f.removeDir(formerDir)); err != nil {
+			return config.Config{}, err
+		}
+		return c.Local()
 	}
 	if err := d.write(f.path(filesDir), ""); err != nil && f.useFormer(d) != nil {
-		return c, err
+		return config.Config{}, err
 	}
-	return c.WithSettings(filepath.Join(f.path(filesDir), textFile))
+	if f.state.Trial == nil {
+		if err := f.removeDir(formerDir); err != nil {
+			return config.Config{}, err
+		}
+	}
+	return c.WithSiteConfig(filepath.Join(f.path(filesDir), textFile), f.state.Trial == nil)
+}
+
+// removeDir removes a directory in the data directory. That need not exist or be readable: the journal reports it better.
+func (f *Folder) removeDir(name string) error {
+	if _, err := os.Lstat(f.path(name)); err != nil {
+		return nil
+	}
+	return os.RemoveAll(f.path(name))
 }
 
 // useFormer replaces the files by those that Begin has kept, if they belong to d. It also works on a full disk.
@@ -274,8 +337,10 @@ func (f *Folder) try(d *Document) (next config.Config, err error) {
 		}
 		path = filepath.Join(f.path(trialDir), textFile)
 	}
-	if next, err = f.running.WithSettings(path); err == nil {
-		err = f.check(next)
+	if next, err = f.running.Sources().WithSiteConfig(path, d == f.state.Current); err == nil {
+		if err = f.check(next); err != nil { // the operator knows the files by their names
+			err = errors.New(strings.ReplaceAll(err.Error(), f.path(trialDir)+string(filepath.Separator), ""))
+		}
 	}
 	next.MoveFiles(f.path(trialDir), f.path(filesDir))
 	return next, err
@@ -296,10 +361,8 @@ func (f *Folder) Begin(d *Document) (needsRestart bool, err error) {
 		return false, err
 	}
 	s := f.state
-	if s.Current != nil {
-		if err := s.Current.write(f.path(formerDir), f.path(filesDir)); err != nil {
-			return false, err
-		}
+	if err := cmp.Or(s.Current, new(Document)).write(f.path(formerDir), f.path(filesDir)); err != nil {
+		return false, err
 	}
 	// A wrong certificate shows only in a new connection, and the operator could not correct it afterwards.
 	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(Document)).Files, isSameFile)
@@ -329,13 +392,14 @@ func (f *Folder) Refuse(d *Document, reason string) (needsRestart bool, err erro
 		s.Trial = d
 	}
 	s.refuse(reason)
-	err = f.save(s)
 	if !wasRunning {
-		return false, err
+		return false, f.save(s)
 	}
-	f.state = s // also if the disk is full: the next process ends the stored trial
 	next, err := f.try(s.Current)
-	return err != nil || f.needsRestart(&next), nil
+	s.Refused.Restarts = err != nil || f.needsRestart(&next)
+	_ = f.save(s)
+	f.state = s // also if the disk is full: the next process ends the stored trial
+	return s.Refused.Restarts, nil
 }
 
 // refuse ends the trial with a reason.
@@ -345,6 +409,6 @@ func (s *State) refuse(reason string) {
 	if r := s.Refused; r != nil && r.Site == d.Site && r.Revision == d.Revision && r.Confirmed == d.Confirmed {
 		tries += r.Tries
 	}
-	s.Refused = &Refusal{d.Site, d.Revision, d.Confirmed, tries, reason}
+	s.Refused = &Refusal{Site: d.Site, Revision: d.Revision, Confirmed: d.Confirmed, Tries: tries, Reason: reason}
 	s.Trial, s.Started = nil, false
 }

@@ -63,7 +63,7 @@ func TestSetAndUnset(t *testing.T) {
 			t.Errorf("unset %s: got %v, want ErrNotSet", key, err)
 		}
 	}
-	if err := edit(t, start).Replace("[mqtt]\nkeep_alive_max = 1h", ""); err == nil || !strings.HasPrefix(err.Error(), "line 2, column ") {
+	if err := edit(t, start).Replace("f", "[mqtt]\nkeep_alive_max = 1h"); err == nil || !strings.HasPrefix(err.Error(), "f:2:") {
 		t.Errorf("invalid TOML: got error %v, want one with the position", err)
 	}
 	for _, key := range []string{"mqtt.keep_alive_max.x", "mqtt..x", ""} {
@@ -92,10 +92,10 @@ func TestFilesGoAlong(t *testing.T) {
 	await.NoError(t, err)
 	write("a/ca.pem", "A")
 	write("b/ca.pem", "B")
-	if err := next.Replace("mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'", filepath.Join(dir, "elsewhere")); err == nil {
+	if err := next.Replace(filepath.Join(dir, "elsewhere", "f"), "mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'"); err == nil {
 		t.Error("a missing file: got no error")
 	}
-	await.NoError(t, next.Replace("mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'", dir))
+	await.NoError(t, next.Replace(filepath.Join(dir, "f"), "mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'"))
 	two := document(t, next, 2)
 	if string(two.Files["rules"].Content) != "topic a" || len(two.Files) != 3 || string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "AB" &&
 		string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "BA" {
@@ -104,7 +104,7 @@ func TestFilesGoAlong(t *testing.T) {
 	if next, err = Edit(one.WithoutContent()); err != nil {
 		t.Fatal(err)
 	}
-	await.NoError(t, next.Replace(one.Text+"user_as_client_id = true", ""))
+	await.NoError(t, next.Replace("f", one.Text+"user_as_client_id = true"))
 	three := document(t, next, 3)
 	if err := three.Validate(); err == nil {
 		t.Error("a document without the content of a file passes Check")
@@ -240,7 +240,7 @@ func TestFolder(t *testing.T) {
 		t.Helper()
 		f, err := Open(dir, check)
 		await.NoError(t, err)
-		c, err := f.Start(base)
+		c, err := f.Start(base.Sources())
 		await.NoError(t, err)
 		return f, c
 	}
@@ -255,7 +255,7 @@ func TestFolder(t *testing.T) {
 	if needsRestart, err := f.Begin(level); needsRestart || err != nil {
 		t.Errorf("a log level: got restart %t, %v; want none", needsRestart, err)
 	}
-	if c, err := f.Reload(base); err != nil || c.Log.Level != "warn" {
+	if c, err := f.Reload(); err != nil || c.Log.Level != "warn" {
 		t.Errorf("Reload: got %s, %v; want the settings of the trial", c.Log.Level, err)
 	}
 	if _, err := Open(dir, check); !errors.Is(err, ErrInUse) {
@@ -336,7 +336,7 @@ func start(t *testing.T, dir string, base config.Config) (*Folder, config.Config
 	t.Helper()
 	f, err := Open(dir, func(config.Config) error { return nil })
 	await.NoError(t, err)
-	c, err := f.Start(base)
+	c, err := f.Start(base.Sources())
 	await.NoError(t, err)
 	return f, c
 }
@@ -400,12 +400,46 @@ func TestDamagedState(t *testing.T) {
 	if _, err := f.Begin(document(t, edit(t, "log.level = 'error'"), 2)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := f.Reload(base); err != nil {
+	if _, err := f.Reload(); err != nil {
 		t.Fatal(err)
 	}
 	damage(f)
 	if f, c = start(t, dir, base); c.Log.Level != "warn" {
 		t.Errorf("damaged during a trial: got level %s, want the former settings", c.Log.Level)
 	}
+	f.lock.Close()
+	await.NoError(t, os.Remove(filepath.Join(dir, stateFile)))
+	if f, c = start(t, dir, base); c.Log.Level != "warn" {
+		t.Errorf("deleted: got level %s, want the former settings", c.Log.Level)
+	}
+	f.lock.Close()
+}
+
+// A gateway that has given up a committed document tries it once more after each start, except for the restart of the rollback.
+func TestRetryAfterRepair(t *testing.T) {
+	base, dir := loadEmpty(t), t.TempDir()
+	site := &Site{Confirmed: document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 1)}
+	site.Confirmed.Confirmed = true
+	f, _ := start(t, dir, base)
+	restart := func(wantRetry bool) {
+		t.Helper()
+		f.lock.Close()
+		f, _ = start(t, dir, base)
+		if state := f.State(); state.Trial == nil && (site.Next(&state) != nil) != wantRetry {
+			t.Fatalf("got %+v, want a retry: %t", state.Refused, wantRetry)
+		}
+	}
+	for range triesMax {
+		_, err := f.Refuse(site.Confirmed, "RATE is not set")
+		await.NoError(t, err)
+	}
+	restart(true)
+	_, err := f.Begin(site.Confirmed)
+	await.NoError(t, err)
+	restart(false)
+	_, err = f.Refuse(site.Confirmed, "the port is taken")
+	await.NoError(t, err)
+	restart(false)
+	restart(true)
 	f.lock.Close()
 }

@@ -22,9 +22,12 @@ type Report struct {
 
 // Site is the content of the site's table.
 type Site struct {
-	ID        string            `json:"id,omitempty"` // "" for a gateway on its own
-	Confirmed *Document         `json:"confirmed,omitempty"`
-	Proposed  *Document         `json:"proposed,omitempty"` // newer than Confirmed, or nil
+	ID        string    `json:"id,omitempty"` // "" for a gateway on its own
+	Confirmed *Document `json:"confirmed,omitempty"`
+	Proposed  *Document `json:"proposed,omitempty"` // newer than Confirmed, or nil
+	// Inherited is the site config that the answering gateway has from before its site, which has none yet. The first change starts
+	// from it, since that change replaces it.
+	Inherited *Document         `json:"inherited,omitempty"`
 	Cancelled Cancellation      `json:"cancelled,omitzero"`
 	Reports   map[string]Report `json:"reports"` // by the name of the gateway
 	Alive     []string          `json:"alive"`   // the gateways that are up

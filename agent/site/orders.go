@@ -16,6 +16,7 @@ import (
 func (s *Site) HandleOrders(server *status.Server) {
 	operators := &operator.Authenticator{Keys: s.config.Site.OperatorKeys(), File: filepath.Join(s.config.Gateway.Data, "operator")}
 	server.Remote, server.AdmitOperator = s.Port.Listener(status.Protocol), operators.Admit
+	server.Identify = operators.Identify
 	status.Evacuate.Handle(server, s.Evacuate)
 	status.RemoveMember.Handle(server, s.RemoveMember)
 	status.Elect.Handle(server, s.Elect)

@@ -44,6 +44,7 @@ type Config struct {
 	IsDiskLow   func() bool  // the backlog may soon have no room here; may be nil
 	IsChanging  func() bool  // the settings of streams may differ from the site's for a while
 
+	OnInvited     func(to net.Addr)              // see invite.Host.OnSend
 	UnsignedUsers func() (old, ignored []string) // see users.Store.Unsigned
 
 	// For Fitness. They must not wait for the disk.
@@ -152,7 +153,7 @@ func (s *Site) open() error {
 	if err != nil {
 		return err
 	}
-	s.invitations = &invite.Host{Port: s.Port, Address: s.Address, Offer: s.offer, Logger: s.log}
+	s.invitations = &invite.Host{Port: s.Port, Address: s.Address, Offer: s.offer, OnSend: s.cfg.OnInvited, Logger: s.log}
 	gossipProfile, raftProfile := profiles(s.config, host)
 	if err := s.openQuorum(raftProfile); err != nil {
 		return err

@@ -8,16 +8,16 @@ import (
 )
 
 // handleBundle adds the parts of a support bundle.
-func (s *Server) handleBundle(mux *http.ServeMux) {
+func (s *Server) handleBundle(mux *http.ServeMux, clients audience) {
 	for name, get := range s.Bundle {
-		mux.HandleFunc("GET /bundle/"+name, withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) {
+		mux.Handle("GET /bundle/"+name, s.auditExport(clients, "bundle", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) {
 			var b bytes.Buffer
 			if err := get(&b); err != nil {
 				writeJSON(w, http.StatusInternalServerError, errorBody{err.Error()})
 				return
 			}
 			_, _ = b.WriteTo(w) // fails only if the client has gone
-		}))
+		})))
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"regexp"
 	"strconv"
 	"strings"
@@ -192,6 +193,9 @@ func (c *Client) send(ctx context.Context, method, path string, body []byte) (io
 
 // do sends r and returns the body of the response, or the error that the response reports.
 func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
+	if user := os.Getenv("SUDO_USER"); user != "" {
+		r.Header.Set(sudoHeader, url.PathEscape(user))
+	}
 	resp, err := c.http.Do(r)
 	if outer, ok := errors.AsType[*url.Error](err); ok {
 		err = outer.Err // the text of outer has a URL with a made-up host

@@ -27,7 +27,7 @@
 // key, and most orders that change something need an operator's key as well.
 //
 // A new order is one declaration in a file order_*.go. It gives both sides: the gateway calls
-// [Order.Handle], and a command calls [Order.Send].
+// [Order.Handle], and a command calls [Order.Send]. The server records each one that changes something in the audit log.
 //
 // Without a login, the TCP address answers only to known host names: see admission.Hosts.
 //

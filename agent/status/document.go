@@ -27,6 +27,7 @@ type Document struct {
 	MQTT    MQTT            `json:"mqtt"`
 	Kafka   *Kafka          `json:"kafka,omitempty"` // nil without a listener for Kafka clients
 	Sources []Source        `json:"sources"`
+	Traffic Traffic         `json:"traffic,omitzero"`
 	Process Process         `json:"process"`
 	Board   *Board          `json:"board,omitempty"` // nil until the first inspection
 	Site    *Site           `json:"site,omitempty"`  // nil for a gateway on its own
@@ -43,6 +44,7 @@ type Document struct {
 
 	Violations []invariant.Violations `json:"assertions_failed,omitempty"` // since the start of the process
 	Incidents  []incident.Incident    `json:"incidents,omitempty"`         // since the start of the process
+	AuditError string                 `json:"audit_error,omitempty"`       // why the audit log is incomplete
 	OpenError  string                 `json:"open_error,omitempty"`        // why a standalone gateway can't open a partition; a site has Site.ReplicaError
 }
 
@@ -197,6 +199,7 @@ type Kafka struct {
 type Listener struct {
 	Address   string `json:"address"`
 	Anonymous bool   `json:"anonymous"`
+	Clients   int64  `json:"clients,omitempty"` // connected
 }
 
 // Source is an external MQTT broker from which the gateway reads.
@@ -226,8 +229,10 @@ func (d *Document) BacklogTotal() Backlog {
 
 // SettingsState is the part of a status about the site's settings.
 type SettingsState struct {
-	Revision int64              `json:"revision"` // in effect on this gateway; 0 for none
-	Trial    bool               `json:"trial"`    // it is not confirmed yet
-	Refused  *settings.Refusal  `json:"refused,omitempty"`
-	Changes  []settings.Outcome `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
+	Revision    int64              `json:"revision"`            // in effect on this gateway; 0 for none
+	Trial       bool               `json:"trial"`               // it is not confirmed yet
+	IsInherited bool               `json:"inherited,omitempty"` // it is from before the site, and the other gateways lack it
+	Ignored     []string           `json:"ignored,omitempty"`   // options in it that this version does not know
+	Refused     *settings.Refusal  `json:"refused,omitempty"`
+	Changes     []settings.Outcome `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
 }

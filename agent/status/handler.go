@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/admission"
+	"cistern/gossip/metadata"
 )
 
 // audience is the group of clients that can reach a listener.
@@ -50,7 +51,8 @@ func (s *Server) handler(clients audience) http.Handler {
 		mux.Handle("/", s.pageHandler(clients))
 	case dataOwner, keyHolder:
 		s.handleDetails(mux, clients)
-		s.handleBundle(mux)
+		s.handleBundle(mux, clients)
+		mux.HandleFunc("GET /config/layers", withWriteDeadline(s.forward(clients, s.layers)))
 		s.handleOrders(mux, clients)
 		if clients == keyHolder {
 			return s.requireOperator(mux)
@@ -64,15 +66,15 @@ func (s *Server) handler(clients audience) http.Handler {
 // handleDetails adds the paths with the data of devices.
 func (s *Server) handleDetails(mux *http.ServeMux, clients audience) {
 	mux.HandleFunc("GET /devices", withWriteDeadline(s.forward(clients, s.devices)))
-	mux.HandleFunc("GET /tail", s.tail)
-	mux.Handle("GET /debug/pprof/", http.DefaultServeMux)
+	mux.Handle("GET /tail", s.auditExport(clients, "tail", http.HandlerFunc(s.tail)))
+	mux.Handle("GET /debug/pprof/", s.auditExport(clients, "profile", http.DefaultServeMux))
 }
 
 // handleOrders adds the orders that the clients may give.
 func (s *Server) handleOrders(mux *http.ServeMux, clients audience) {
 	for _, o := range routes {
 		if clients == dataOwner || clients == keyHolder || o.fromPage {
-			mux.HandleFunc(o.pattern, func(w http.ResponseWriter, r *http.Request) { o.serve(s, w, r) })
+			mux.Handle(o.pattern, s.auditRoute(clients, o))
 		}
 	}
 }
@@ -124,6 +126,9 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 	default:
 		writeJSON(w, http.StatusServiceUnavailable, errorBody{"too many tails are running; stop one of them first"})
 		return
+	}
+	if q.Stream == metadata.AuditStream {
+		s.Audit.Flush(r.Context())
 	}
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	control, lines := http.NewResponseController(w), json.NewEncoder(w)

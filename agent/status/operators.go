@@ -6,59 +6,73 @@ import (
 	"net"
 	"net/http"
 
-	"cistern/agent/operator"
+	"cistern/agent/audit"
+	"cistern/gossip/sys"
 )
 
-// requireOperator refuses orders of clients that are no operators, and logs the others.
+// requireOperator rejects the admin requests of clients that are no operators.
 func (s *Server) requireOperator(mux *http.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, pattern := mux.Handler(r)
-		var by operator.PublicKey
 		if needsOperator(pattern) {
-			state, _ := r.Context().Value(tlsStateKey{}).(tls.ConnectionState)
-			var err error
-			if by, err = s.AdmitOperator(state); err != nil {
-				s.logger().Warn("status: refused an order through the site port", "order", r.URL.Path, "from", r.RemoteAddr, "error", err)
+			if _, err := s.AdmitOperator(peerOf(r).tls); err != nil {
+				denied := s.newRecord(keyHolder, r, actionOf(pattern))
+				denied.Result = audit.Denied
+				s.Audit.AddOnce(denied)
 				writeJSON(w, http.StatusForbidden, errorBody{err.Error()})
 				return
 			}
-		}
-		if r.Method == http.MethodPost {
-			s.logger().Info("status: got an order through the site port", "order", r.URL.Path, "from", r.RemoteAddr, "operator", by.Label())
 		}
 		mux.ServeHTTP(w, r)
 	})
 }
 
-// tlsListener accepts *tls.Conn, and adds their TLS state to the client's address. netutil.LimitListener wraps the
-// connections, but not the addresses.
-type tlsListener struct{ net.Listener }
+// peer is the address of a client, with what its connection proves about it. netutil.LimitListener wraps connections, but not their
+// addresses.
+type peer struct {
+	net.Addr
+	tls tls.ConnectionState // at the site port
+	uid int                 // at the unix socket; -1 if it is not known
+}
+
+// peerListener accepts connections whose RemoteAddr is a peer.
+type peerListener struct{ net.Listener }
 
 // Accept implements net.Listener.
-func (l tlsListener) Accept() (net.Conn, error) {
+func (l peerListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
-	if t, ok := c.(*tls.Conn); ok {
-		return tlsConn{t}, err
+	if err != nil {
+		return nil, err
 	}
-	return c, err
+	p := peer{Addr: c.RemoteAddr(), uid: -1}
+	switch c := c.(type) {
+	case *tls.Conn:
+		p.tls = c.ConnectionState()
+	case *net.UnixConn:
+		p.uid = sys.PeerUID(c)
+	}
+	return peerConn{c, p}, nil
 }
 
-type tlsConn struct{ *tls.Conn }
+type peerConn struct {
+	net.Conn
+	peer peer
+}
 
 // RemoteAddr implements net.Conn.
-func (c tlsConn) RemoteAddr() net.Addr { return tlsAddr{c.Conn.RemoteAddr(), c.ConnectionState()} }
+func (c peerConn) RemoteAddr() net.Addr { return c.peer }
 
-type tlsAddr struct {
-	net.Addr
-	state tls.ConnectionState
-}
+type peerKey struct{}
 
-type tlsStateKey struct{}
-
-// withTLSState adds the TLS state of a connection from a tlsListener to the context of its requests.
-func withTLSState(ctx context.Context, c net.Conn) context.Context {
-	if a, ok := c.RemoteAddr().(tlsAddr); ok {
-		return context.WithValue(ctx, tlsStateKey{}, a.state)
+// withPeer adds the peer of a connection from a peerListener to the context of its requests.
+func withPeer(ctx context.Context, c net.Conn) context.Context {
+	if p, ok := c.RemoteAddr().(peer); ok {
+		return context.WithValue(ctx, peerKey{}, p)
 	}
 	return ctx
+}
+
+func peerOf(r *http.Request) peer {
+	p, _ := r.Context().Value(peerKey{}).(peer)
+	return p
 }

@@ -70,3 +70,23 @@ func relay(to, from net.Conn) {
 	_, _ = io.Copy(to, from)
 	to.Close()
 }
+
+// Every request that may change something, or that returns records or secrets, is in the audit log.
+func TestRequestsAreAudited(t *testing.T) {
+	r := startRemote(t, func(s *Server) {
+		s.Bundle = map[string]func(io.Writer) error{"log.txt": func(io.Writer) error { return nil }}
+	})
+	patterns := map[string]string{"GET /export": "export", "GET /tail?n=-1": "tail", "GET /bundle/log.txt": "bundle", "GET /debug/pprof/": "profile"}
+	for pattern := range routes {
+		if strings.HasPrefix(pattern, "POST ") && pattern != "POST /config/validate" {
+			patterns[pattern] = actionOf(pattern)
+		}
+	}
+	for pattern, action := range patterns {
+		method, path, _ := strings.Cut(pattern, " ")
+		if body, err := NewClient(r.Socket).send(t.Context(), method, path, []byte("no request")); err == nil {
+			body.Close()
+		}
+		await.True(t, func() bool { return strings.Contains(r.log.String(), " action="+action+" ") }, "a record for %s", pattern)
+	}
+}

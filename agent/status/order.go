@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"cistern/agent/audit"
 )
 
 const (
@@ -26,6 +28,7 @@ type route struct {
 	betweenGateways bool  // the site's key is enough at the site port; otherwise an operator's key is needed as well
 	fromPage        bool  // the web page may send it, through the TCP address
 	bytesMax        int64 // of the request; 0 means orderBytesMax
+	audit           auditing
 
 	serve func(*Server, http.ResponseWriter, *http.Request)
 }
@@ -78,6 +81,7 @@ func (o Order[Request, Answer]) serve(s *Server, w http.ResponseWriter, r *http.
 		writeJSON(w, http.StatusConflict, errorBody{o.route.unavailable.Error()})
 		return
 	}
+	audit.SetDetails(r.Context(), requestDetails(request))
 	ctx, cancel := context.WithTimeout(r.Context(), orderTimeout)
 	defer cancel()
 	answer, err := do(ctx, request)

@@ -38,8 +38,8 @@ var ErrNoSite = errors.New("this gateway is on its own: its configuration has no
 
 // MemberOrder is the request of Evacuate and RemoveMember.
 type MemberOrder struct {
-	Name string `json:"name"`         // of the gateway
-	On   bool   `json:"on,omitempty"` // evacuate; false ends an evacuation
+	Name string `json:"name"` // of the gateway
+	On   bool   `json:"on"`   // evacuate; false ends an evacuation
 }
 
 // Invitation is the request of Invite, and its answer.

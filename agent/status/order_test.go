@@ -38,7 +38,7 @@ func TestOrders(t *testing.T) {
 		t.Errorf("elect: got %+v, want %+v", got, want)
 	}
 	roundTrip(t, GetLogins, UserQuery{"anna"}, nil) // GET with a body
-	roundTrip(t, ProposeSettings.order, settings.Document{Text: strings.Repeat("#", 2*orderBytesMax)}, struct{}{})
+	roundTrip(t, ConfirmSettings.order, settings.Document{Text: strings.Repeat("#", 2*orderBytesMax)}, struct{}{})
 
 	paused := roundTrip(t, PauseDrain, PauseOrder{Stream: "mqtt", Partition: AllPartitions, On: true},
 		PauseAnswer{Elsewhere: []DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})

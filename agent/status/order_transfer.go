@@ -21,8 +21,8 @@ var (
 	// MoveExported lets the drain leave out records that were exported.
 	MoveExported = order[export.MoveOrder, export.MoveResult](route{pattern: "POST /export/move"})
 	// Client.Export and Client.Import call Server.Transfer.
-	_ = declare(route{pattern: "GET /export", serve: (*Server).export})
-	_ = declare(route{pattern: "POST /import", serve: (*Server).importChunk, betweenGateways: true})
+	_ = declare(route{pattern: "GET /export", serve: (*Server).export, audit: asExport})
+	_ = declare(route{pattern: "POST /import", serve: (*Server).importChunk, betweenGateways: true, audit: inParts})
 )
 
 // RecordTransfer exports stored records, and imports those of another gateway.

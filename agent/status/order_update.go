@@ -19,6 +19,8 @@ var (
 	GetUpdateState = query[*UpdateState](route{pattern: "GET /update", unavailable: update.ErrNoPackage})
 	// Client.SendUpdate sends a package to Server.ReceiveUpdate.
 	_ = declare(route{pattern: "POST /update", serve: (*Server).serveUpdate})
+	// GetFlow returns what flows through the site now, for InstallOrder.Before.
+	GetFlow = query[*Flow](route{pattern: "GET /flow", unavailable: update.ErrNoPackage})
 	// InstallUpdate begins the trial of the package that was sent. The gateway restarts.
 	InstallUpdate = action[InstallOrder](route{pattern: "POST /update/install", unavailable: update.ErrNoPackage})
 )
@@ -34,6 +36,7 @@ type UpdateState struct {
 // InstallOrder is the request of InstallUpdate.
 type InstallOrder struct {
 	Version string `json:"version"`
+	Before  *Flow  `json:"before,omitempty"` // what has to flow with the new version; nil for what flows now
 }
 
 const (

@@ -7,13 +7,18 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 
+	"cistern/agent/audit"
 	"cistern/agent/operator"
+	"cistern/agent/owner"
 	"cistern/gossip/await"
 	"cistern/gossip/port"
 	"cistern/gossip/porttest"
@@ -47,8 +52,10 @@ func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 	r.port.Logger = slog.New(slog.DiscardHandler)
 	g := example()
 	g.tails = make(chan TailQuery, tailsMax+1)
+	operators, log := &operator.Authenticator{Keys: operator.PublicKeys{r.operator.Public()}}, slog.New(slog.NewTextHandler(&r.log, nil))
 	r.Server = &Server{Socket: filepath.Join(t.TempDir(), "s"), Gatherer: g, Remote: r.port.Listener(Protocol),
-		AdmitOperator: (&operator.Authenticator{Keys: operator.PublicKeys{r.operator.Public()}}).Admit, Log: slog.New(slog.NewTextHandler(&r.log, nil))}
+		AdmitOperator: operators.Admit, Identify: operators.Identify, Log: log,
+		Audit: audit.Open(audit.Config{Data: t.TempDir(), Clock: func() string { return "" }, Logger: log})}
 	Evacuate.Handle(r.Server, func(context.Context, MemberOrder) error { r.evacuated.Store(true); return nil })
 	if change != nil {
 		change(r.Server)
@@ -81,7 +88,7 @@ func clientOf(t *testing.T, address string, key sitekey.Key, by *operator.Key) *
 	return NewRemoteClient(address, d.Dial)
 }
 
-// Operators may use all paths, and their orders are logged.
+// Operators may use all paths, and their admin requests and exports are in the audit log.
 func TestRemoteClient(t *testing.T) {
 	r := startRemote(t, nil)
 	c := r.client(t, r.key)
@@ -96,14 +103,21 @@ func TestRemoteClient(t *testing.T) {
 	}); err != nil || len(seen) != 2 {
 		t.Errorf("tail: got %v, %v; want 2 records", seen, err)
 	}
-	if strings.Contains(r.log.String(), "order") {
-		t.Error("a GET request was logged as an order")
-	}
 	if err := Evacuate.Send(t.Context(), c, MemberOrder{Name: "gateway-2", On: true}); err != nil {
 		t.Error(err)
 	}
-	if log := r.log.String(); !strings.Contains(log, "order=/site/evacuate from=127.0.0.1:") || !strings.Contains(log, `operator="anna `) {
-		t.Errorf("log: got %q, want the order in it", log)
+	_ = Evacuate.Send(t.Context(), clientOf(t, r.port.Addr().String(), r.key, nil), MemberOrder{})
+	_ = RemoveMember.Send(t.Context(), NewClient(r.Socket), MemberOrder{})
+	got := regexp.MustCompile(`action=.* result=\w+`).FindAllString(r.log.String(), -1)
+	anna := `who="operator ` + r.operator.Public().Label() + `" via="site port" from=127.0.0.1`
+	want := []string{
+		"action=tail " + anna + " result=started",
+		"action=site.evacuate " + anna + " result=ok",
+		`action=site.evacuate who="holder of the site key" via="site port" from=127.0.0.1 result=denied`,
+		`action=site.remove who="unix user ` + owner.Name(os.Getuid()) + `" via=socket from="" result=failed`,
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got the audit records\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }
 

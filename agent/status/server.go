@@ -16,6 +16,8 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 	"golang.org/x/net/netutil"
 
+	"cistern/agent/audit"
+	"cistern/agent/config"
 	"cistern/agent/login"
 	"cistern/agent/operator"
 	"cistern/bridge/admission"
@@ -65,6 +67,12 @@ type Server struct {
 	// AdmitOperator returns the operator behind a connection of Remote: see operator.Authenticator.
 	AdmitOperator func(tls.ConnectionState) (operator.PublicKey, error)
 
+	// Identify names the client behind a connection of Remote for the audit log. It may be nil.
+	Identify func(tls.ConnectionState) string
+	Audit    *audit.Log // may be nil
+
+	Layers func() config.Layers // see Client.Layers; may be nil
+
 	// Gateway returns a client for another gateway of the site, or nil for the name of this gateway. If Gateway is nil, the
 	// server answers for all names itself.
 	Gateway func(name string) (*Client, error)
@@ -105,10 +113,10 @@ func (s *Server) Listen() error {
 		if err != nil {
 			return fmt.Errorf("status socket: %w", err)
 		}
-		s.add(unix, dataOwner, connectionsMax)
+		s.add(peerListener{unix}, dataOwner, connectionsMax)
 	}
 	if s.Remote != nil {
-		s.add(tlsListener{s.Remote}, keyHolder, remotesMax)
+		s.add(peerListener{s.Remote}, keyHolder, remotesMax)
 	}
 	if s.HTTP == "" {
 		return nil
@@ -142,7 +150,7 @@ func (s *Server) add(l net.Listener, clients audience, connections int) {
 		ReadHeaderTimeout: readTimeout, // not ReadTimeout, which would end a tail
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    headerBytesMax,
-		ConnContext:       withTLSState,
+		ConnContext:       withPeer,
 		ErrorLog:          slog.NewLogLogger(s.logger().Handler(), slog.LevelDebug),
 	}
 	switch clients {

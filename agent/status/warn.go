@@ -39,6 +39,7 @@ func (w *Warner) Warn(h *Health, d *Document) {
 	warnOfLost(h, d)
 	warnOfUnproven(h, d)
 	warnOfIncidents(h, d)
+	h.Update(AuditIncomplete, d.AuditError != "", "%s", d.AuditError)
 	h.Update(PartitionUnopened, d.OpenError != "", "%s", d.OpenError)
 	slow, gateways := d.slowCards()
 	h.Update(CardSlow, len(slow) > 0, "%s", joinNames(slow))
@@ -66,6 +67,8 @@ func WarnOfSettings(h *Health, s *SettingsState) {
 	r := cmp.Or(s.Refused, new(settings.Refusal))
 	h.Update(SettingsRefused, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(SettingsTakenBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(SettingsInherited, s.IsInherited, "revision %d", s.Revision)
+	h.Update(OptionsIgnored, len(s.Ignored) > 0, "%s", joinNames(s.Ignored))
 	h.Update(SettingsOnTrial, s.Trial, "revision %d", s.Revision)
 }
 

@@ -158,7 +158,13 @@ var (
 	ConfigDiffers = define("CONFIG_DIFFERS", Warn, "a gateway's streams differ from the site's",
 		"Until they agree, it deletes records only if both allow it. Correct the gateway's file and restart it, or change the site's options: `cistern config set stream.NAME.OPTION=VALUE`.")
 	SettingsRefused = define("SETTINGS_REFUSED", Warn, "a gateway can't use the site's settings",
-		"Correct the reason that is named, in this gateway's file or with `cistern config set`. Until then it runs with its former settings.")
+		"Correct the reason with `cistern config set`, or in this gateway's file or environment and restart it. Until then it runs with its former settings and ACL.")
+	SettingsInherited = define("SETTINGS_INHERITED", Warn, "a gateway has a site config that the others lack",
+		"It is from before this gateway's site. Run `cistern config edit` at this gateway, and save: that gives the result to all gateways.")
+	OptionsIgnored = define("OPTIONS_IGNORED", Warn, "the site config has options that this version does not know",
+		"They have no effect. Remove each with `cistern config unset OPTION`, or with `cistern config edit` if it is in a list.")
+	AuditIncomplete = define("AUDIT_INCOMPLETE", Warn, "the audit log lacks records",
+		"Fix the error that is shown; the gateway keeps the records and retries by itself. Its log has them too.")
 	RepackFailing = define("REPACK_FAILING", Warn, "repacking fails, so the disk holds a much shorter backlog",
 		"Fix the error that is shown: free up space on the file system, correct the data directory's permissions, or replace the disk after I/O errors. The gateway retries by itself.")
 	DiskNearlyFull = define("DISK_NEARLY_FULL", Warn, "the disk is running out of space",

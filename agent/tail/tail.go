@@ -94,6 +94,38 @@ func (s *Source) Tail(ctx context.Context, q status.TailQuery, emit Emit) error 
 	return err
 }
 
+// Limits of RecentTopics.
+const (
+	recentRecords    = 2000 // of each partition
+	recentAge        = time.Hour
+	recentTopics     = 10_000
+	recentTopicBytes = 1024
+	recentTimeout    = 2 * time.Second
+)
+
+// RecentTopics returns the MQTT topics of the last records that clients have written, each with its stream. It is a sample: it leaves out what
+// it can't read in time.
+func (s *Source) RecentTopics(ctx context.Context) map[string]string {
+	ctx, cancel := context.WithTimeout(ctx, recentTimeout)
+	defer cancel()
+	logs, _ := s.tailedLogs(&status.TailQuery{Follow: true}) // with Follow there is no error
+	topics := map[string]string{}
+	for id, log := range logs {
+		if metadata.IsReserved(id.Stream) || metadata.IsOfDownlink(id.Stream) {
+			continue
+		}
+		end := log.HighWatermark()
+		last := &Range{Log: log, Partition: id, Next: max(log.StartOffset(), end-recentRecords), End: end}
+		_ = last.Emit(ctx, "#", func(r *status.TailRecord) error {
+			if time.Since(r.Time) < recentAge && len(topics) < recentTopics && len(r.Topic) <= recentTopicBytes {
+				topics[r.Topic] = id.Stream
+			}
+			return nil
+		})
+	}
+	return topics
+}
+
 // tailStreams is Tail for the streams in the journal.
 func (s *Source) tailStreams(ctx context.Context, q status.TailQuery, emit Emit) error {
 	t := &tail{filter: q.Filter, emit: emit}
@@ -171,7 +203,7 @@ func isTailed(name string, q *status.TailQuery) bool {
 	case q.Stream != "":
 		return name == q.Stream || metadata.IsForeign(name) && metadata.Origin(name) == q.Stream
 	}
-	return !metadata.IsReserved(name) || metadata.IsForeign(name)
+	return !metadata.IsReserved(name) || metadata.IsForeign(name) && metadata.Origin(name) != metadata.AuditStream
 }
 
 // forwardSignals sends a signal to the second channel for each from the first, until ctx ends.

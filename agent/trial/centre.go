@@ -8,11 +8,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
+	"cistern/agent/audit"
 	"cistern/agent/operator"
 	"cistern/agent/settings"
+	"cistern/agent/status"
 	"cistern/gossip/human"
 	"cistern/gossip/sitekey"
 )
@@ -32,10 +33,18 @@ const changeAgeMax = 30 * 24 * time.Hour
 // TakeOrder begins the trial of a settings.Order, and returns its settings.Outcome as JSON. The error is the reason to refuse it.
 // An order that is repeated changes nothing.
 func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error) {
-	o, err := s.open(sealed)
+	record := audit.Record{Via: audit.ViaUpstream, Who: audit.Anonymous, Action: "config.propose", Result: audit.Denied}
+	defer func() {
+		if record.Result == audit.Failed && ctx.Err() != nil {
+			record.Result = audit.Started // the gateway stops, and the change is taken again
+		}
+		s.gateway.Audit(record)
+	}()
+	o, by, err := s.open(sealed)
 	if err != nil {
 		return nil, err
 	}
+	record.Who, record.Result, record.Details = "operator "+by.Label(), audit.Failed, change{Revision: o.Revision, Force: o.Force}
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	s.table.AwaitInSync(ctx)
@@ -46,8 +55,10 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	refused := s.refused()
 	switch last := max(site.NextRevision()-1, refused.Change.Revision); {
 	case site.Confirmed.Has(&o.Change):
+		record.Result = audit.Repeated
 		return json.Marshal(settings.Outcome{Revision: o.Revision, State: settings.Kept})
 	case site.Proposed.Has(&o.Change):
+		record.Result = audit.Repeated
 		return json.Marshal(site.Outcome())
 	case refused.Change.Signature == o.Signature:
 		return nil, errors.New(refused.Reason)
@@ -58,42 +69,51 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	if now, isKnown := s.gateway.Now(); isKnown && operator.CheckRevision(uint64(o.Revision), now) != nil {
 		return nil, errors.New("it was signed in the future: correct the clock of the desk")
 	}
-	d, err := s.derive(ctx, site, o)
+	var before status.Flow
+	d, err := s.derive(site, o)
+	if err == nil && !o.Force {
+		before, err = s.observe(ctx, site, d)
+	}
 	if err != nil {
 		value, _ := json.Marshal(refusal{o.Change, err.Error()}) // it has only strings and numbers
 		return nil, errors.Join(err, s.table.Put(ctx, keyRefused, value))
 	}
+	record.Details = change{d.Revision, settings.ChangedOptions(site.Confirmed, d), o.Force}
+	if err := s.putBaseline(ctx, site, d.Revision, before); err != nil {
+		return nil, err
+	}
 	if err := s.put(ctx, keyProposed, d); err != nil {
 		return nil, fmt.Errorf("%w; `cistern fleet` shows whether it has come on trial nevertheless", err)
 	}
+	record.Result = audit.OK
 	s.gateway.Logger.Info("a change of the site's settings has come through the centre", "revision", d.Revision)
 	return json.Marshal(settings.Outcome{Revision: d.Revision, State: settings.OnTrial})
 }
 
-// open returns an order if an operator has signed it for this site.
-func (s *Settings) open(sealed []byte) (*settings.Order, error) {
+// open returns an order and its operator, if that has signed it for this site.
+func (s *Settings) open(sealed []byte) (o *settings.Order, by operator.PublicKey, err error) {
 	c := s.gateway.Config
 	if len(s.operators) == 0 {
-		return nil, errors.New("the site takes no settings through the centre: it has no operators in [site]")
+		return nil, by, errors.New("the site takes no settings through the centre: it has no operators in [site]")
 	}
 	keys, err := sitekey.LoadAll(c.Site.KeyFile)
 	if err != nil {
-		return nil, err
+		return nil, by, err
 	}
-	o, err := settings.OpenOrder(sealed, keys)
-	if err != nil {
-		return nil, err
+	if o, err = settings.OpenOrder(sealed, keys); err != nil {
+		return nil, by, err
 	}
-	if err := o.Verify(s.operators, c.Gateway.Site); err != nil {
-		return nil, fmt.Errorf("the change is %w", err)
+	if by, err = o.Verify(s.operators, c.Gateway.Site); err != nil {
+		return nil, by, fmt.Errorf("the change is %w", err)
 	}
-	return o, nil
+	return o, by, nil
 }
 
 // refused returns the last refusal, or a zero one.
 func (s *Settings) refused() (r refusal) {
 	value, _ := s.table.Get(keyRefused)
-	if json.Unmarshal(value, &r) != nil || r.Change.Verify(s.operators, s.gateway.Config.Gateway.Site) != nil {
+	_ = json.Unmarshal(value, &r) // the signature is invalid then
+	if _, err := r.Change.Verify(s.operators, s.gateway.Config.Gateway.Site); err != nil {
 		return refusal{}
 	}
 	return r
@@ -101,22 +121,24 @@ func (s *Settings) refused() (r refusal) {
 
 // derive returns the document to propose for an order, or the reason to refuse it. If an earlier change is still on trial, the
 // document has both.
-func (s *Settings) derive(ctx context.Context, site *settings.Site, o *settings.Order) (*settings.Document, error) {
+func (s *Settings) derive(site *settings.Site, o *settings.Order) (*settings.Document, error) {
 	if now, isKnown := s.gateway.Now(); isKnown && now.Sub(time.Unix(o.Revision, 0)) > changeAgeMax {
 		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(changeAgeMax))
 	}
-	from, before := site.Confirmed, s.gateway.Connections(ctx)
+	if site.Inherited != nil && o.Whole == nil {
+		return nil, errors.New("a gateway has a site config from before the site, which this change would drop: send all settings with `cistern config apply`")
+	}
+	from := site.Confirmed
 	switch p := site.Pending(); {
 	case p != nil && p.Derived == nil && s.isOnTrial(site, p):
 		return nil, fmt.Errorf("revision %d of an operator on site is on trial: send it again", p.Revision)
 	case p != nil && p.Derived != nil && refusalOf(site, p) == "":
-		from, before = p, p.Derived.Before
+		from = p
 	}
 	d, err := o.Derive(site.ID, from)
 	if err != nil {
 		return nil, err
 	}
-	d.Derived.Before = before
 	d.Complete(site.Proposed, site.Confirmed)
 	if s.verify(d) != nil {
 		return nil, errors.New("the site's present settings lack the signature of an operator: send all settings with `cistern config apply`")
@@ -161,34 +183,21 @@ func (s *Settings) judge(ctx context.Context, site *settings.Site, trial *settin
 		case isOver:
 			reason = fmt.Sprintf("after %s %s", human.Age(d.Trial), cmp.Or(obstacle, "the site had not confirmed it"))
 		case obstacle == "":
-			return s.confirm(ctx, d.WithoutContent())
+			return s.conclude("config.confirm", d, s.commit(ctx, d.WithoutContent()))
 		default:
 			return nil
 		}
 	}
 	site.Cancelled = settings.Cancellation{Revision: d.Revision, Reason: reason} // also if the others can't be notified
-	return s.cancel(ctx, site.Cancelled)
+	return s.conclude("config.cancel", d, s.cancel(ctx, site.Cancelled))
 }
 
-// obstacle returns the reason why a change through the centre can't be confirmed now, or "".
-func (s *Settings) obstacle(ctx context.Context, site *settings.Site, d *settings.Document) string {
-	if missing := site.Missing(d.Revision); len(missing) > 0 {
-		for i, name := range missing {
-			if reason := site.Reports[name].Reason; reason != "" {
-				missing[i] += " (" + reason + ")"
-			}
-		}
-		return strings.Join(missing, ", ") + " did not run it"
+// conclude records the end of a rollout that the site has judged by itself, unless err says that it is not stored. It returns err.
+func (s *Settings) conclude(action string, d *settings.Document, err error) error {
+	if err == nil {
+		s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "health check", Action: action, Details: change{Revision: d.Revision}, Result: audit.OK})
 	}
-	switch before, now := d.Derived.Before, s.gateway.Connections(ctx); {
-	case !now.ReadsOrders:
-		return "no gateway read orders at the centre"
-	case now.IsStuck && !before.IsStopped:
-		return "the centre took no records"
-	case !now.HasDevices && before.HasDevices && !d.Derived.Last().Force:
-		return "no device had connected again"
-	}
-	return ""
+	return err
 }
 
 // noteOutcomes stores the outcomes of the last changes through the centre, for Describe.

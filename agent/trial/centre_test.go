@@ -11,9 +11,13 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/audit"
 	"cistern/agent/config"
 	"cistern/agent/operator"
 	"cistern/agent/settings"
+	"cistern/agent/status"
+	"cistern/bridge/downlink"
+	"cistern/bridge/drain"
 	"cistern/gossip/await"
 	"cistern/gossip/sitekey"
 	"cistern/segstore/table"
@@ -23,24 +27,25 @@ import (
 // remoteSite is a site of one that gets orders. Its gateway does not run the documents.
 type remoteSite struct {
 	*Settings
-	t           *testing.T
-	anna        *operator.Key
-	siteKey     sitekey.Key
-	now         time.Time
-	connections settings.Connections
+	t       *testing.T
+	anna    *operator.Key
+	siteKey sitekey.Key
+	now     time.Time
+	status  *status.Document
+	audited []audit.Record
 }
 
 func newRemoteSite(t *testing.T) *remoteSite {
 	anna, err := operator.Generate("anna")
 	await.NoError(t, err)
-	s := &remoteSite{t: t, anna: anna, siteKey: sitekey.Key{1}, now: time.Unix(1_800_000_000, 0)}
+	s := &remoteSite{t: t, anna: anna, siteKey: sitekey.Key{1}, now: time.Unix(1_800_000_000, 0), status: new(status.Document)}
 	c := config.Default()
 	c.Gateway.Name, c.Gateway.Site, c.Site.Operators, c.Site.KeyFile = "g", "plant-7", []string{anna.Public().String()}, filepath.Join(t.TempDir(), "key")
 	await.NoError(t, s.siteKey.Save(c.Site.KeyFile))
 	folder, err := settings.Open(t.TempDir(), func(config.Config) error { return nil })
 	await.NoError(t, err)
 	g := Gateway{Config: &c, Site: siteOfOne{}, Logger: slog.New(slog.DiscardHandler),
-		Now: func() (time.Time, bool) { return s.now, true }, Connections: func(context.Context) settings.Connections { return s.connections }}
+		Now: func() (time.Time, bool) { return s.now, true }, Documents: func(context.Context) []*status.Document { return []*status.Document{s.status} }, RecentTopics: func(context.Context) map[string]string { return nil }, Audit: func(r audit.Record) { s.audited = append(s.audited, r) }}
 	s.Settings = OpenSettings(g, folder, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
 	return s
 }
@@ -89,7 +94,7 @@ func (s *remoteSite) judgeAfter(phase settings.Phase) string {
 func (s *remoteSite) keep(o *settings.Order) {
 	s.t.Helper()
 	s.take(o, settings.OnTrial)
-	s.connections = settings.Connections{ReadsOrders: true}
+	s.status.Downlink = &downlink.Status{IsReading: true}
 	if got := s.judgeAfter(settings.Running); got != settings.Kept {
 		s.t.Fatalf("the change is %s", got)
 	}
@@ -142,20 +147,28 @@ func TestRepeatedOrdersChangeNothing(t *testing.T) {
 func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
 	t.Parallel()
 	s := newRemoteSite(t)
-	good := settings.Connections{HasDevices: true, ReadsOrders: true}
-	s.connections = good
+	state := func(isReading bool, drainState string) *status.Document {
+		d := gatewayState(0, 0, drainState)
+		d.Downlink = &downlink.Status{IsReading: isReading}
+		return d
+	}
+	good := state(true, drain.StateIdle)
+	s.status = good
 	s.take(s.order(0, "log.level", "warn"), settings.OnTrial)
 	if got := s.judgeAfter(settings.Starting); got != settings.OnTrial {
 		t.Errorf("before the gateway runs it, the change is %s", got)
 	}
-	for _, s.connections = range []settings.Connections{{HasDevices: true}, {ReadsOrders: true}, {HasDevices: true, ReadsOrders: true, IsStuck: true}} {
+	for _, s.status = range []*status.Document{state(false, drain.StateIdle), state(true, drain.StateStopped)} {
 		if got := s.judgeAfter(settings.Running); got != settings.OnTrial {
-			t.Errorf("with %+v the change is %s", s.connections, got)
+			t.Errorf("with %+v the change is %s", s.status, got)
 		}
 	}
-	s.connections = good
+	s.status = good
 	if got := s.judgeAfter(settings.Running); got != settings.Kept {
 		t.Errorf("the change is %s", got)
+	}
+	if got := s.audited; len(got) != 2 || !strings.HasPrefix(got[0].Who, "operator anna ") || got[1].Action != "config.confirm" {
+		t.Errorf("got the audit records %+v, want anna's change and its commit", got)
 	}
 }
 
@@ -225,7 +238,7 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 	}
 
 	whole := s.order(3, "log.level", "warn")
-	await.NoError(t, whole.Replace("log.level = 'error'", ""))
+	await.NoError(t, whole.Replace("f", "log.level = 'error'"))
 	s.keep(whole)
 	if d := s.content().Confirmed; d.Text != "[log]\nlevel = 'error'\n" || len(d.Derived.Changes) != 1 {
 		t.Errorf("after `config apply` the site has %+v", d)

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"cistern/agent/audit"
 	"cistern/agent/config"
 	"cistern/agent/operator"
 	"cistern/agent/process"
@@ -61,6 +62,10 @@ type Settings struct {
 	outcomes atomic.Pointer[[]settings.Outcome] // see noteOutcomes
 
 	proposing sync.Mutex // one order at a time
+
+	judging sync.Mutex   // guards the next two
+	health  *HealthCheck // nil until all gateways run the proposed document
+	judged  int64        // its revision
 }
 
 // OpenSettings opens the table of settings with open.
@@ -111,6 +116,9 @@ func (s *Settings) site() (site *settings.Site, ok bool) {
 	site.Confirmed, site.Proposed = s.document(keyConfirmed), s.document(keyProposed)
 	if own := s.folder.State().Current; site.Confirmed == nil && own != nil && own.Site == site.ID {
 		site.Confirmed = own // its signature became invalid when an operator was removed from the configuration
+	}
+	if own := s.folder.State().Current; site.Confirmed == nil && own != nil && own.Text != "" {
+		site.Inherited = own.WithoutContent()
 	}
 	if p := site.Proposed; p.IsNewer(site.Confirmed) && !p.Continues(site.Confirmed) {
 		site.Proposed = nil
@@ -167,6 +175,9 @@ func (s *Settings) verify(d *settings.Document) error {
 // Run keeps this gateway at the settings of its site until ctx ends. It returns process.ErrRestart if other settings need a
 // restart.
 func (s *Settings) Run(ctx context.Context) error {
+	if d := s.folder.RolledBackAtStart(); d != nil {
+		s.auditRollback(d)
+	}
 	changed := make(chan struct{}, 1)
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -264,7 +275,12 @@ func (s *Settings) refuse(d *settings.Document, reason string) error {
 	if err != nil {
 		return err
 	}
+	s.auditRollback(d)
 	return s.apply(needsRestart)
+}
+
+func (s *Settings) auditRollback(d *settings.Document) {
+	s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "gateway", Action: "config.rollback", Details: change{Revision: d.Revision}, Result: audit.OK})
 }
 
 // apply has the gateway read its configuration again, or restart.
@@ -375,7 +391,9 @@ func (s *Settings) check(d *settings.Document) error {
 			continue // a new stream
 		}
 		if partitions, isSet := keys["partitions"].(int64); isSet && partitions != int64(was.Partitions) {
-			return fmt.Errorf("stream.%s.partitions: is %d, but the stream has %d: %w", name, partitions, was.Partitions, config.ErrPartitionsFixed)
+			i := slices.IndexFunc(next.Streams, func(c metadata.StreamConfig) bool { return c.Name == name })
+			return config.Errors{{File: config.SiteConfigName, Key: fmt.Sprintf("stream[%d].partitions", i),
+				Problem: fmt.Sprintf("is %d, but the stream %q has %d: %s", partitions, name, was.Partitions, config.ErrPartitionsFixed), Hint: "declare a new stream, and route the topics to it"}}
 		}
 		c, _ := next.Stream(name)
 		if _, isOwn := s.gateway.Config.Stream(name); !isOwn {
@@ -422,7 +440,7 @@ func (s *Settings) Describe() *status.SettingsState {
 	}
 	state := s.folder.State()
 	d := state.InEffect()
-	out := &status.SettingsState{Trial: state.Trial != nil, Refused: state.Refused}
+	out := &status.SettingsState{Trial: state.Trial != nil, Refused: state.Refused, Ignored: s.folder.Ignored()}
 	if outcomes := s.outcomes.Load(); outcomes != nil {
 		out.Changes = *outcomes
 	}
@@ -431,14 +449,18 @@ func (s *Settings) Describe() *status.SettingsState {
 	}
 	if d != nil {
 		out.Revision = d.Revision
+		out.IsInherited = d.Text != "" && d.Revision > 0 && s.siteID() != "" && d.Site != s.siteID()
 	}
 	return out
 }
 
 // HandleOrders lets a server carry out the orders for settings.
 func (s *Settings) HandleOrders(server *status.Server) {
+	server.Layers = s.folder.Layers
 	status.GetSettings.Handle(server, s.get)
-	status.ProposeSettings.Handle(server, func(ctx context.Context, d settings.Document) error { return s.propose(ctx, &d) })
+	status.ValidateSettings.Handle(server, s.validate)
+	status.ProposeSettings.Handle(server, func(ctx context.Context, p status.Proposal) error { return s.propose(ctx, &p.Document, p.Force) })
+	status.CheckRollout.Handle(server, s.checkRollout)
 	status.ConfirmSettings.Handle(server, func(ctx context.Context, d settings.Document) error { return s.confirm(ctx, &d) })
 	status.CancelSettings.Handle(server, s.cancel)
 }
@@ -460,14 +482,36 @@ func (s *Settings) get(context.Context) (*settings.Site, error) {
 	return site, nil
 }
 
+// validate carries out status.ValidateSettings.
+func (s *Settings) validate(_ context.Context, d settings.Document) (config.Errors, error) {
+	s.complete(&d)
+	err := d.Validate()
+	if err == nil {
+		_, err = d.Pack()
+	}
+	if err == nil {
+		err = s.check(&d)
+	}
+	if errs, ok := errors.AsType[config.Errors](err); ok {
+		return errs, nil
+	}
+	return nil, err
+}
+
+// complete adds the contents of files that a request has left out.
+func (s *Settings) complete(d *settings.Document) {
+	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.folder.State().Current)
+}
+
 // propose carries out status.ProposeSettings.
-func (s *Settings) propose(ctx context.Context, d *settings.Document) error {
+func (s *Settings) propose(ctx context.Context, d *settings.Document, force bool) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	site, err := s.get(ctx)
 	if err != nil {
 		return err
 	}
+	audit.SetDetails(ctx, change{d.Revision, settings.ChangedOptions(cmp.Or(site.Confirmed, site.Inherited), d), force})
 	if next := site.NextRevision(); d.Revision != next {
 		return fmt.Errorf("%w: the next revision is %d, not %d", errOtherSettings, next, d.Revision)
 	}
@@ -475,6 +519,21 @@ func (s *Settings) propose(ctx context.Context, d *settings.Document) error {
 		return fmt.Errorf("revision %d is on trial: wait for its end, or cancel it with `cistern config cancel`", p.Revision)
 	}
 	d.Confirmed = false
+	if err := s.accept(d); err != nil {
+		return err
+	}
+	if err := s.check(d); err != nil {
+		return err
+	}
+	var before status.Flow
+	if !force {
+		if before, err = s.observe(ctx, site, d); err != nil {
+			return err
+		}
+	}
+	if err := s.putBaseline(ctx, site, d.Revision, before); err != nil {
+		return err
+	}
 	return s.put(ctx, keyProposed, d)
 }
 
@@ -486,18 +545,20 @@ func (s *Settings) isOnTrial(site *settings.Site, d *settings.Document) bool {
 	})
 }
 
-// put checks a document, and writes it to the table.
-func (s *Settings) put(ctx context.Context, key string, d *settings.Document) error {
-	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.folder.State().Current)
-	if err := errors.Join(d.Validate(), s.verify(d)); errors.Is(err, operator.ErrSignature) {
+// accept completes a document, and returns an error unless it is whole and signed.
+func (s *Settings) accept(d *settings.Document) error {
+	s.complete(d)
+	err := errors.Join(d.Validate(), s.verify(d))
+	if errors.Is(err, operator.ErrSignature) {
 		return fmt.Errorf("the settings are %w: name the file of an operator's key with --operator-key", err)
-	} else if err != nil {
-		return err
 	}
-	if key == keyProposed {
-		if err := s.check(d); err != nil {
-			return err
-		}
+	return err
+}
+
+// put writes a document to the table.
+func (s *Settings) put(ctx context.Context, key string, d *settings.Document) error {
+	if err := s.accept(d); err != nil {
+		return err
 	}
 	value, err := d.Pack()
 	if err != nil {
@@ -528,6 +589,16 @@ var errOtherSettings = errors.New("another operator has changed the settings mea
 
 // confirm carries out status.ConfirmSettings.
 func (s *Settings) confirm(ctx context.Context, d *settings.Document) error {
+	if site, ok := s.site(); ok && site.Pending() != nil && site.Pending().HasSameSettings(d) {
+		if obstacle := s.obstacle(ctx, site, site.Pending()); obstacle != "" {
+			return fmt.Errorf("revision %d can't be confirmed: %s", d.Revision, obstacle)
+		}
+	}
+	return s.commit(ctx, d)
+}
+
+// commit makes the proposed document the confirmed one.
+func (s *Settings) commit(ctx context.Context, d *settings.Document) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	site, err := s.get(ctx)

@@ -67,7 +67,7 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 		return site.Confirmed.Revision
 	}
 
-	if err := s.propose(await.Context(t), document(1, false, "log.level = 'warn'", false)); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {
+	if err := s.propose(await.Context(t), document(1, false, "log.level = 'warn'", false), true); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {
 		t.Errorf("an order without a signature: got %v, want ErrSignature with its cure", err)
 	}
 	put(keyConfirmed, document(9, true, "log.level = 'warn'", false))

@@ -1,5 +1,5 @@
 // Package trial decides whether a gateway works with a change: new settings of its site ([Settings]), or a new version
-// ([Updates]). A change that does not work within its time limit is taken back.
+// ([Updates]). Both use one [HealthCheck]. A change that does not pass it within its time limit is rolled back.
 package trial
 
 import (
@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/audit"
 	"cistern/agent/config"
-	"cistern/agent/settings"
 	"cistern/agent/status"
 	"cistern/gossip/metadata"
 )
@@ -25,9 +25,10 @@ type Gateway struct {
 	IsListening func() bool                             // for devices
 	Logger      *slog.Logger
 
-	// For changes through the centre.
-	Now         func() (now time.Time, isKnown bool)
-	Connections func(context.Context) settings.Connections // of all gateways that answer in time
+	Now          func() (now time.Time, isKnown bool)
+	Documents    func(context.Context) []*status.Document // the status of this gateway, and of the others that answer in time
+	RecentTopics func(context.Context) map[string]string  // see tail.Source.RecentTopics
+	Audit        func(audit.Record)                       // adds a record to the audit log
 }
 
 // Site is the site of a gateway. site.Site implements it, and has the documentation.

@@ -28,6 +28,8 @@ type attemptQueue struct {
 	waiting []*attempt         // oldest first
 	pending map[proof]*attempt // waiting or running
 	running int                // number of checks that run
+	onBusy  func(bool)         // see Verifier.OnBusy; may be nil
+	isBusy  bool
 	right   map[proof]struct{} // remembered results
 	wrong   map[proof]struct{}
 
@@ -109,11 +111,15 @@ func (q *attemptQueue) start() {
 	for q.running < max(1, runtime.GOMAXPROCS(0)-1) {
 		c := q.next()
 		if c == nil {
-			return
+			break
 		}
 		c.started = true
 		q.running++
 		go q.run(c)
+	}
+	if isBusy := q.running > 0; isBusy != q.isBusy && q.onBusy != nil {
+		q.isBusy = isBusy
+		q.onBusy(isBusy)
 	}
 }
 

@@ -42,6 +42,7 @@ func (h hash) scramText(password string) string {
 // SCRAM implements broker.Authenticator. If the user is unknown or has no keys for SCRAM, salt and iterations are invented,
 // so that the answer does not show whether the user exists.
 func (v *Verifier) SCRAM(user string) broker.SCRAMKeys {
+	v.awaitCaughtUp()
 	h, _ := v.lookup(user)
 	_, text, _ := strings.Cut(h.text, scramPrefix)
 	storedText, serverText, _ := strings.Cut(text, "$")

@@ -179,6 +179,9 @@ func (s *Store) IsEmpty() bool {
 	return !s.table.Exists() && len(s.hashes)+len(s.carried) == 0
 }
 
+// AwaitCaughtUp waits until a gateway that has just started has all changes that its site has made. The error is that of ctx.
+func (s *Store) AwaitCaughtUp(ctx context.Context) error { return s.table.AwaitCaughtUp(ctx) }
+
 // Revision returns a number that grows with each change of the users, while Run runs.
 func (s *Store) Revision() uint64 { return s.revision.Load() }
 

@@ -29,6 +29,9 @@ type Directory interface {
 type Verifier struct {
 	Directory
 	SaltKey []byte // see SCRAM; nil for a random one
+	// CaughtUp is closed when Directory is up to date. Logins wait for it: a gateway that has just started may not know yet that
+	// a user was removed. It may be nil.
+	CaughtUp <-chan struct{}
 
 	checks *attemptQueue
 	key    [32]byte // of proofs; random for each process
@@ -40,6 +43,10 @@ func NewVerifier(d Directory) *Verifier {
 	rand.Read(v.key[:])
 	return v
 }
+
+// OnBusy has f called with true when slow checks begin, and with false when the last one has ended. f must not block. Call OnBusy
+// before the first use.
+func (v *Verifier) OnBusy(f func(isBusy bool)) { v.checks.onBusy = f }
 
 var _ mqtt.Authenticator = (*Verifier)(nil)
 
@@ -56,6 +63,7 @@ func (v *Verifier) Has(user string) bool {
 
 // Account implements mqtt.Accounts.
 func (v *Verifier) Account(user string) mqtt.Account {
+	v.awaitCaughtUp()
 	text := v.Get(user)
 	if text == "" || text == Removed {
 		return mqtt.Account{IsRemoved: text == Removed}
@@ -67,6 +75,7 @@ var passwordSeed = maphash.MakeSeed()
 
 // Authenticate implements mqtt.Authenticator.
 func (v *Verifier) Authenticate(ctx context.Context, from netip.Addr, user string, password []byte) error {
+	v.awaitCaughtUp()
 	h, known := v.lookup(user)
 	if !known {
 		h = decoy()
@@ -79,6 +88,12 @@ func (v *Verifier) Authenticate(ctx context.Context, from netip.Addr, user strin
 		return mqtt.ErrBadCredentials
 	}
 	return nil
+}
+
+func (v *Verifier) awaitCaughtUp() {
+	if v.CaughtUp != nil {
+		<-v.CaughtUp
+	}
 }
 
 // proof returns a keyed hash of a password and its stored hash. It is kept instead of the password.

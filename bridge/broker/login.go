@@ -331,11 +331,17 @@ func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (use
 		return "", errors.New("malformed message of SASL PLAIN")
 	}
 	user = string(fields[1])
-	if s.cfg.Auth == nil {
+	var auth mqtt.Authenticator
+	if s.cfg.Auth != nil {
+		auth = s.cfg.Auth
+	} else if s.cfg.LateAuth != nil {
+		auth = s.cfg.LateAuth()
+	}
+	if auth == nil {
 		return user, nil
 	}
 	c.login.given.UsePassword(s.cfg.Accounts, user)
-	return user, s.cfg.Auth.Authenticate(ctx, c.address(), user, fields[2])
+	return user, auth.Authenticate(ctx, c.address(), user, fields[2])
 }
 
 // exchange answers a message of SCRAM.
@@ -379,13 +385,17 @@ func (s *Server) reportShortage(shortage share.Shortage) {
 	}
 }
 
-// holderOf returns the holder of a client. Without users, a name proves nothing unless it is in a certificate.
+// holderOf returns the holder of a client.
 func (s *Server) holderOf(c *client) share.Holder {
-	user := ""
+	return share.HolderOf(s.provenUser(c), c.address())
+}
+
+// provenUser returns the user of a client, or "". Without users, a name proves nothing unless it is in a certificate.
+func (s *Server) provenUser(c *client) string {
 	if who := c.login.who.Load(); who != nil && (who.certified || s.cfg.Auth != nil) {
-		user = who.user
+		return who.user
 	}
-	return share.HolderOf(user, c.address())
+	return ""
 }
 
 // address returns the client's IP address.

@@ -86,7 +86,7 @@ func serve(t *testing.T, c Config) (*Server, string) {
 		image.Streams[name] = &metadata.StreamState{Config: metadata.DefaultStreamConfig(name), Partitions: []metadata.PartitionState{{Leader: 1}}}
 	}
 	c.Image, c.Self = func() *metadata.Image { return image }, func() metadata.NodeID { return 1 }
-	c.CreateStream = func(context.Context, metadata.StreamConfig) error { return nil }
+	c.CreateStream = func(context.Context, metadata.StreamConfig, string, netip.Addr) error { return nil }
 	c.Producers = func(metadata.PartitionID) ([]replica.ActiveProducer, bool) { return nil, true }
 	c.Logger = slog.New(slog.DiscardHandler)
 	s := New(c)

@@ -58,8 +58,8 @@ type Config struct {
 	// Producers returns the producers of a partition, if this gateway has a replica.
 	Producers func(metadata.PartitionID) (all []replica.ActiveProducer, ok bool)
 
-	// CreateStream creates a stream, and returns when this gateway knows it.
-	CreateStream func(ctx context.Context, c metadata.StreamConfig) error
+	// CreateStream creates a stream, and returns when this gateway knows it. user is "" unless the client has authenticated.
+	CreateStream func(ctx context.Context, c metadata.StreamConfig, user string, from netip.Addr) error
 	Folder       string                                            // with the records, for output
 	Size         func(metadata.PartitionID) (bytes int64, ok bool) // of a replica on this gateway
 
@@ -69,11 +69,12 @@ type Config struct {
 	Dial    func(ctx context.Context, address, protocol string) (net.Conn, error)
 
 	// Users and access rules, which are those of MQTT clients.
-	Auth     Authenticator       // nil without users
-	Accounts mqtt.Accounts       // also of users with a certificate, which need no Auth
-	Access   mqtt.Access         // nil if every client may use every topic
-	Routes   func() []mqtt.Route // from MQTT topics to streams; only used with Access
-	Problems Problems            // may be nil
+	Auth     Authenticator             // nil without users
+	LateAuth func() mqtt.Authenticator // see mqtt.Config.LateAuth
+	Accounts mqtt.Accounts             // also of users with a certificate, which need no Auth
+	Access   mqtt.Access               // nil if every client may use every topic
+	Routes   func() []mqtt.Route       // from MQTT topics to streams; only used with Access
+	Problems Problems                  // may be nil
 
 	Metrics *metrics.Set // nil for a new set
 	Logger  *slog.Logger

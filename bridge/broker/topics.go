@@ -115,7 +115,7 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 		err = checkRoom(image, config.Partitions)
 	}
 	if err == nil && !validateOnly {
-		err = s.cfg.CreateStream(ctx, config)
+		err = s.cfg.CreateStream(ctx, config, s.provenUser(c), c.address())
 	}
 	if err != nil {
 		r.ErrorCode, r.ErrorMessage = adminCode(err), new(err.Error())

@@ -122,6 +122,9 @@ type Config struct {
 	Shares   fanout.Site                                    // nil if only clients of this gateway share subscriptions
 	Sessions session.Store                                  // nil if sessions end with this process
 	Access   Access                                         // nil if every client may use every topic
+	// LateAuth is for a server without Auth, whose listeners need no user. It returns nil until there are users. From then on
+	// a client that sends a name needs its password, or it would get that user's permissions. LateAuth may be nil.
+	LateAuth func() Authenticator
 	// ListenerAccess has the ACL of each Listener.ACLFile.
 	ListenerAccess map[string]Access
 

@@ -159,6 +159,9 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 		return nil
 	}
 	auth := c.s.config.Auth
+	if auth == nil && c.s.config.LateAuth != nil {
+		auth = c.s.config.LateAuth()
+	}
 	switch l := c.listener; {
 	case len(p.UserName) == 0 && l.anonymous: // many devices send an empty name when none is configured
 		return nil

@@ -121,6 +121,19 @@ func (s *Server) Addrs() []net.Addr {
 	return addrs
 }
 
+// ClientsByListener returns the number of connected clients by the addresses that Addrs returns.
+func (s *Server) ClientsByListener() map[string]int64 {
+	counts := map[*listener]int64{}
+	for _, c := range s.connectedClients() {
+		counts[c.listener]++
+	}
+	byAddress := map[string]int64{}
+	for l, n := range counts {
+		byAddress[l.Addr().String()] = n
+	}
+	return byAddress
+}
+
 // accept accepts connections until the listener is closed. It continues after all errors: if there are no descriptors left,
 // there will be some when clients disconnect.
 func (s *Server) accept(ctx context.Context, l *listener, socket net.Listener) {

@@ -126,7 +126,7 @@ func (c *conn) checkRights() {
 	}
 	for _, sub := range d.reader.Subscriptions() {
 		if !c.rights.MaySubscribe(topicFilter(sub.Filter)) {
-			c.report(Problem{Kind: SubscriptionsRefused, Topic: sub.Filter, Reason: "the access rules no longer allow it to receive these topics"})
+			c.report(Problem{Kind: SubscriptionsRefused, Topic: sub.Filter, Reason: aclReason + "no longer allow it to receive these topics"})
 			return
 		}
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // errDenied is the error of a PUBLISH that the access rules forbid.
-var errDenied = errors.New("the access rules do not allow it to publish to this topic")
+var errDenied = errors.New(aclReason + "do not allow it to publish to this topic")
 
 // owner returns the user and address of the client. Any goroutine may call it after the login.
 func (c *conn) owner() session.Owner {

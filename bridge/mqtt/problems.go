@@ -28,6 +28,12 @@ type Problem struct {
 	isUncertain bool   // a lost network or a start of the server may be the cause, so the problem is listed only after repetitions
 }
 
+// aclReason begins the reason of each problem that an ACL has caused.
+const aclReason = "the access rules "
+
+// IsDenial reports whether an ACL has denied the message or subscription.
+func (p *Problem) IsDenial() bool { return strings.Contains(p.Reason, aclReason) }
+
 // The kinds of Problem. Each is the code of a warning.
 const (
 	DevicesRefused  = "DEVICES_REFUSED"

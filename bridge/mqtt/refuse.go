@@ -26,7 +26,7 @@ import (
 
 var (
 	errUnrouted = errors.New("no route for this topic")
-	errReserved = errors.New("topics that start with $ are reserved for the broker")
+	errReserved = errors.New("topics that start with $ or " + metadata.AuditStream + "/ are reserved for the broker")
 	// errNotice is for notices of a Mosquitto bridge about itself. They are confirmed, and not stored.
 	errNotice     = errors.New("a notice of a bridge")
 	errFlashShare = fmt.Errorf("%w for this client: it has taken more than is left for all others", ingest.ErrFull)
@@ -39,7 +39,7 @@ func (d *destination) refusal() error {
 	switch {
 	case isNotice(d.topic):
 		return errNotice
-	case d.topic[0] == '$':
+	case isReserved(d.topic):
 		return errReserved
 	}
 	return errUnrouted

@@ -194,7 +194,7 @@ func TestMap(t *testing.T) {
 	if _, err := router.Map(&packet.Publish{Topic: []byte("t"), QoS: 1}, &r); err != nil || r.Value == nil {
 		t.Errorf("an empty payload: got %v, %v, want an empty value", r.Value, err)
 	}
-	for _, topic := range []string{"", "$SYS/x"} {
+	for _, topic := range []string{"", "$SYS/x", "cistern.audit/plant-7/pi-1"} {
 		if _, err := router.Map(&packet.Publish{Topic: []byte(topic), QoS: 1}, &r); err == nil {
 			t.Errorf("%q: no error", topic)
 		}

@@ -3,6 +3,7 @@ package mqtt
 import (
 	"hash/maphash"
 	"slices"
+	"strings"
 	"time"
 
 	"cistern/bridge/mqtt/message"
@@ -82,13 +83,19 @@ type destination struct {
 func (r *Router) resolve(topic, client string) destination {
 	d := destination{topic: topic}
 	i := slices.IndexFunc(r.routes, func(r *route) bool { return packet.Match(r.Filter, topic) })
-	if i < 0 || topic[0] == '$' {
+	if i < 0 || isReserved(topic) {
 		return d
 	}
 	d.route = r.routes[i]
 	d.key = d.route.appendKey(nil, topic, client)
 	d.partition = d.route.partition(d.key)
 	return d
+}
+
+// isReserved reports whether clients must not publish to a topic, which must not be empty. At an MQTT upstream, only the topic
+// tells an audit record from the message of a device.
+func isReserved(topic string) bool {
+	return topic[0] == '$' || strings.HasPrefix(topic, metadata.AuditStream+"/")
 }
 
 // Partitions returns the partitions that may contain messages for a subscription.

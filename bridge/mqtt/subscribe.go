@@ -102,7 +102,7 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	case strings.HasPrefix(filter, packet.SharedPrefix) && fanout.FilterOfShared(filter) == "":
 		return packet.TopicFilterInvalid
 	case c.rights != nil && !c.rights.MaySubscribe(topicFilter(filter)):
-		c.report(Problem{Kind: SubscriptionsRefused, Topic: filter, Reason: "the access rules allow it to receive none of these topics"})
+		c.report(Problem{Kind: SubscriptionsRefused, Topic: filter, Reason: aclReason + "allow it to receive none of these topics"})
 		return packet.NotAuthorized
 	case c.s.config.Logs == nil:
 		return packet.ImplementationSpecificError

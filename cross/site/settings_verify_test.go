@@ -94,14 +94,15 @@ func TestSettings(t *testing.T) {
 	}
 	s.awaitRevision(1, a, b, c)
 	s.awaitReport(a, 3, settings.Refused)
-	if reason := s.settings(a).Reports[a.Gateway.Name].Reason; !strings.Contains(reason, "no device has connected again") {
+	if reason := s.settings(a).Reports[a.Gateway.Name].Reason; !strings.Contains(reason, "no device has connected to port") {
 		t.Errorf("the settings were taken back, and the reason is %q", reason)
 	}
 	awaitConfirmed(t, s.Site, 100)
 
 	// The operator is gone, and the power of a gateway is cut during its trial.
 	now := s.settings(a)
-	must(t, status.ProposeSettings.Send(t.Context(), s.client(a), settings.Document{Site: now.ID, Revision: now.NextRevision(), Trial: 40 * time.Second, Text: "log.format = 'json'"}))
+	proposed := settings.Document{Site: now.ID, Revision: now.NextRevision(), Trial: 40 * time.Second, Text: "log.format = 'json'"}
+	must(t, status.ProposeSettings.Send(t.Context(), s.client(a), status.Proposal{Document: proposed}))
 	s.awaitReport(a, 4, settings.Running)
 	s.awaitReport(b, 4, settings.Running)
 	b.Kill()
@@ -170,7 +171,7 @@ func TestSettingsThroughCentre(t *testing.T) {
 	s.awaitRevision(first, s.Gateways...)
 
 	o := awaitOutcome(set("uplink.kafka.brokers=[127.0.0.1:1]", "--within", "30s"), settings.TakenBack)
-	if !strings.Contains(o.Reason, "no gateway read orders") {
+	if !strings.Contains(o.Reason, "the upstream is reached by 0 gateways") {
 		t.Errorf("the reason is %q", o.Reason)
 	}
 	s.awaitRevision(first, s.Gateways...)

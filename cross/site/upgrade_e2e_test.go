@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -55,7 +56,7 @@ func TestUpgradeAndBack(t *testing.T) {
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
 	}
-	program, goesBack := buildFormer(t)
+	program, isRelease := buildFormer(t)
 	former := rig.Programs{Cistern: program, Centre: programs.Centre}
 	t.Run("alone", func(t *testing.T) {
 		users := filepath.Join(t.TempDir(), "users")
@@ -63,34 +64,36 @@ func TestUpgradeAndBack(t *testing.T) {
 		s, err := start(t.Context(), former, 1, &Site{isFormer: true, alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener})
 		must(t, err)
 		closeAtEnd(t, s)
-		checkCentre(t, s, upgradeAndBack(t, s, goesBack, "--file", users))
+		checkCentre(t, s, upgradeAndBack(t, s, isRelease, users))
 	})
 	t.Run("site", func(t *testing.T) {
-		s, err := start(t.Context(), former, 3, &Site{isFormer: true, toml: Stream(3, 2) + loginListener, siteTOML: "rebalance_after = '10s'"}) // a retired key
+		s, err := start(t.Context(), former, 3, &Site{isFormer: true, toml: Stream(3, 2) + loginListener})
 		must(t, err)
 		closeAtEnd(t, s)
-		finishAndCheck(t, s, upgradeAndBack(t, s, goesBack))
+		finishAndCheck(t, s, upgradeAndBack(t, s, isRelease, ""))
 	})
 }
 
-// upgradeAndBack changes the version of all gateways, with goesBack twice, and returns the stopped devices. The uplink is down during the
-// change of the first gateway, and for the others it is up. userFlags are for `cistern user add`.
-func upgradeAndBack(t *testing.T, s *Site, goesBack bool, userFlags ...string) *Fleet {
+// upgradeAndBack changes the version of all gateways, and returns the stopped devices. The uplink is down during the first change.
+// Only a release promises a way back, and that a site may mix it with the next version. Without one, all gateways change together.
+// With a passwordFile, users are added to that.
+func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) *Fleet {
 	ctx := t.Context()
 	subscriber := s.Subscribe(ctx, "subscriber", 1, s.Gateways...)
 	f := s.StartFleet(ctx, 6, interval, devicesMove, s.Gateways...)
-	kept := &keptState{retained: map[string]string{}, passwords: map[string]string{}, userFlags: userFlags}
+	kept := &keptState{retained: map[string]string{}, passwords: map[string]string{}, passwordFile: passwordFile}
 	awaitCentre(t, s)
-	versions := []string{programs.Cistern}
-	if goesBack {
-		versions = append(versions, s.programs.Cistern)
+	versions, atOnce := []string{programs.Cistern}, len(s.Gateways)
+	if isRelease {
+		versions, atOnce = append(versions, s.programs.Cistern), 1
 	}
 	for _, program := range versions {
 		s.Uplink.Cut()
-		for _, g := range s.Gateways {
+		for group := range slices.Chunk(s.Gateways, atOnce) {
+			g := group[0]
 			kept.add(t, s, g)
 			awaitConfirmed(t, s, 200)
-			changeProgram(t, s, g, program)
+			changeProgram(t, s, group, program)
 			awaitConfirmed(t, s, 200)
 			kept.add(t, s, g) // with this, each version also reads the changes of a neighbour with the other one
 			kept.check(t, s)
@@ -113,21 +116,26 @@ func awaitCentre(t *testing.T, s *Site) {
 	}, "%d records at the centre", confirmed)
 }
 
-// changeProgram restarts a gateway with another program, in the steps of `cistern update`.
-func changeProgram(t *testing.T, s *Site, g *Gateway, program string) {
+// changeProgram restarts gateways with another program. For one gateway of several, it takes the steps of `cistern update`.
+func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
 	t.Helper()
-	if !s.alone {
-		evacuate(t, s, g)
+	isRolling := len(group) < len(s.Gateways)
+	if isRolling {
+		evacuate(t, s, group[0])
 	}
-	must(t, g.Terminate())
-	g.SetProgram(program)
-	if out, err := g.Run("check", "--json"); err != nil {
-		t.Errorf("%s: %v\n%s", g.Gateway.Name, err, out)
+	for _, g := range group {
+		must(t, g.Terminate())
+		g.SetProgram(program)
+		if out, err := g.Run("check", "--json"); err != nil {
+			t.Errorf("%s: %v\n%s", g.Gateway.Name, err, out)
+		}
 	}
-	must(t, g.Start(t.Context()))
+	startAll(t, s, group...)
 	if !s.alone {
 		must(t, s.AwaitInSync(t.Context()))
-		evacuate(t, s, g, "--undo")
+	}
+	if isRolling {
+		evacuate(t, s, group[0], "--undo")
 	}
 }
 
@@ -135,7 +143,8 @@ func changeProgram(t *testing.T, s *Site, g *Gateway, program string) {
 type keptState struct {
 	retained  map[string]string // by topic
 	passwords map[string]string // by user
-	userFlags []string
+
+	passwordFile string // "" for the user store
 }
 
 // add adds a retained message and a user at a gateway.
@@ -151,7 +160,13 @@ func (k *keptState) add(t *testing.T, s *Site, g *Gateway) {
 	c.Disconnect(0)
 	s.Ledger.Confirmed(topic, seq)
 
-	out, err := g.Run(append([]string{"user", "add", name, "--generate"}, k.userFlags...)...)
+	if k.passwordFile != "" {
+		out, err := exec.CommandContext(t.Context(), s.programs.Cistern, "user", "add", name, "--generate", "--file", k.passwordFile).Output()
+		must(t, err)
+		k.passwords[name] = strings.TrimSpace(string(out))
+		return
+	}
+	out, err := g.Run("user", "add", name, "--generate")
 	must(t, err)
 	k.passwords[name], _, _ = strings.Cut(out, "\n")
 }

@@ -420,7 +420,28 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway can't use the site's settings"
-          description: "Correct the reason that is named, in this gateway's file or with `cistern config set`. Until then it runs with its former settings. `cistern status` has the details."
+          description: "Correct the reason with `cistern config set`, or in this gateway's file or environment and restart it. Until then it runs with its former settings and ACL. `cistern status` has the details."
+      - alert: CisternSettingsInherited
+        expr: cistern_warning{code="SETTINGS_INHERITED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a gateway has a site config that the others lack"
+          description: "It is from before this gateway's site. Run `cistern config edit` at this gateway, and save: that gives the result to all gateways. `cistern status` has the details."
+      - alert: CisternOptionsIgnored
+        expr: cistern_warning{code="OPTIONS_IGNORED"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the site config has options that this version does not know"
+          description: "They have no effect. Remove each with `cistern config unset OPTION`, or with `cistern config edit` if it is in a list. `cistern status` has the details."
+      - alert: CisternAuditIncomplete
+        expr: cistern_warning{code="AUDIT_INCOMPLETE"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the audit log lacks records"
+          description: "Fix the error that is shown; the gateway keeps the records and retries by itself. Its log has them too. `cistern status` has the details."
       - alert: CisternRepackFailing
         expr: cistern_warning{code="REPACK_FAILING"} == 1
         for: 15m

@@ -109,12 +109,12 @@ func checkTemplate(template, site string) error {
 	return nil
 }
 
-// TopicName returns the topic of a stream upstream. See Config.Topic for the template. Delivery receipts always get a topic for each
-// site, so that Kafka's ACLs can keep one site from forging those of another.
+// TopicName returns the topic of a stream upstream. See Config.Topic for the template. Delivery receipts and the audit log always get a topic
+// for each site, so that Kafka's ACLs can keep one site from forging those of another.
 func TopicName(template, site, stream string) string {
 	hasSite := strings.Contains(template, "{site}")
 	switch {
-	case stream != metadata.ReceiptsStream:
+	case !hasOwnTopic(stream):
 	case isFixed(template) && hasSite:
 		template = "{site}.{stream}"
 	case isFixed(template):
@@ -123,6 +123,10 @@ func TopicName(template, site, stream string) string {
 		template += ".{site}"
 	}
 	return strings.NewReplacer("{site}", site, "{stream}", stream).Replace(template)
+}
+
+func hasOwnTopic(stream string) bool {
+	return stream == metadata.ReceiptsStream || stream == metadata.AuditStream
 }
 
 func isFixed(template string) bool { return !strings.Contains(template, "{stream}") }
@@ -134,7 +138,7 @@ func isFixed(template string) bool { return !strings.Contains(template, "{stream
 // another gateway. They also keep their topic. If they have none, the error has the kind drain.Denied.
 func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) (string, error) {
 	stream := metadata.Origin(p.Stream)
-	hasTopic := !isFixed(s.cfg.Topic) || stream == s.cfg.OnlyStream || stream == metadata.ReceiptsStream
+	hasTopic := !isFixed(s.cfg.Topic) || stream == s.cfg.OnlyStream || hasOwnTopic(stream)
 	keepsTopic := metadata.IsForeign(p.Stream) || !hasTopic
 	switch {
 	case keepsTopic && c.Target.Topic != "":

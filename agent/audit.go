@@ -1,0 +1,83 @@
+package agent
+
+import (
+	"context"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/audit"
+	"cistern/agent/config"
+	"cistern/agent/settings"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+func (a *Agent) openAudit() error {
+	g := &a.config.Gateway
+	a.audit = audit.Open(audit.Config{Data: g.Data, Site: g.Site, Gateway: g.Name, Clock: a.clock.Check, Append: a.appendAudit, Logger: a.log})
+	a.auditedFiles = a.audit.WatchFiles(auditedFiles(&a.config))
+	return nil
+}
+
+// auditedFiles returns the local files that configure the gateway, or decide who may do what. The user store reports changes of the
+// password file itself.
+func auditedFiles(c *config.Config) (paths []string) {
+	for _, t := range c.Layers().Local {
+		paths = append(paths, t.Name)
+	}
+	for _, f := range c.Files() {
+		decidesAccess := strings.HasSuffix(f.Key, ".acl_file") || f.Key == "site.key_file" || f.Key == "status.password_file"
+		if decidesAccess && !settings.HasFile(c.Gateway.Data, f.Path) {
+			paths = append(paths, f.Path)
+		}
+	}
+	return paths
+}
+
+// appendAudit implements audit.Config.Append. It creates the stream with its first record.
+func (a *Agent) appendAudit(ctx context.Context, value []byte) error {
+	if _, exists := a.site.Stream(metadata.AuditStream); !exists {
+		c, _ := a.config.Stream(metadata.AuditStream)
+		c.FirstTarget = a.config.FirstTarget(&c)
+		if err := a.site.MakeTable(ctx, c); err != nil {
+			return err
+		}
+		if err := a.outbox.AddStream(c.Name); err != nil {
+			return err
+		}
+	}
+	g := &a.config.Gateway
+	r := batch.Record{Key: []byte(metadata.AuditStream + "/" + g.Site + "/" + g.Name), Value: value, Timestamp: time.Now().UnixMilli()}
+	done := make(commitResult, 1)
+	if err := a.ingest.Append(ctx, metadata.PartitionID{Stream: metadata.AuditStream}, &r, done, 0); err != nil {
+		return err
+	}
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// auditImport implements users.Config.OnImport.
+func (a *Agent) auditImport(set, removed []string) {
+	add := func(names audit.Users) {
+		a.audit.Add(audit.Record{Via: audit.ViaFiles, Who: "gateway " + a.config.Gateway.Name, Action: "users.import", Details: names, Result: audit.OK})
+	}
+	const namesPerRecord = 1000
+	for names := range slices.Chunk(set, namesPerRecord) {
+		add(audit.Users{Set: names})
+	}
+	for names := range slices.Chunk(removed, namesPerRecord) {
+		add(audit.Users{Removed: names})
+	}
+}
+
+// auditInvited records that a new gateway gets the site's key and files.
+func (a *Agent) auditInvited(to net.Addr) {
+	from, _, _ := net.SplitHostPort(to.String())
+	a.audit.Add(audit.Record{Via: audit.ViaSitePort, Who: "holder of an invitation", From: from, Action: "site.invite.fetch", Result: audit.Started})
+}

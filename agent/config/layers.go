@@ -1,0 +1,344 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/gossip/textfile"
+)
+
+// Layers are the inputs from which a gateway has computed its configuration. A command on another machine can repeat that, also
+// with another site config.
+type Layers struct {
+	Local []Text            `json:"local"`          // the file, then the overlay
+	Site  string            `json:"site"`           // the TOML text of the site config; "" for none
+	Env   map[string]string `json:"env"`            // the environment variables that they use
+	Data  string            `json:"data,omitempty"` // see Sources.Data
+}
+
+// Text is a file of a local config.
+type Text struct {
+	Name string `json:"name"`
+	Text string `json:"text"`
+}
+
+// Layers returns the inputs of c. They are empty unless c comes from files.
+func (c *Config) Layers() Layers {
+	if c.layers == nil {
+		return Layers{}
+	}
+	return *c.layers
+}
+
+func (d *document) layers(inputs []input, from Sources) *Layers {
+	l := &Layers{Env: d.env, Data: from.Data}
+	for _, in := range inputs {
+		if in.file == d.settings {
+			l.Site = string(in.text)
+		} else {
+			l.Local = append(l.Local, Text{in.file, string(in.text)})
+		}
+	}
+	return l
+}
+
+// read computes the configuration, as far as it has no errors. Paths stay as they are written.
+func (l Layers) read() (Config, *document) {
+	var inputs []input
+	for _, t := range l.Local {
+		inputs = append(inputs, input{t.Name, []byte(t.Text)})
+	}
+	d := newDocument()
+	d.settings, d.isStored, d.getenv = SiteConfigName, true, func(name string) string { return l.Env[name] }
+	return d.read(append(inputs, input{SiteConfigName, []byte(l.Site)})), d
+}
+
+// SiteFilePrefix begins the name of a file of the site config, in the Value of an Option.
+const SiteFilePrefix = "site:"
+
+// DefaultOrigin is the Origin of an option that no layer sets.
+const DefaultOrigin = "default"
+
+// Option is an option of the effective configuration, or the header of a table.
+type Option struct {
+	Path    string `json:"path"`              // such as stream[1].retention; an entry of a list has its number
+	Value   any    `json:"value,omitempty"`   // as TOML has it: a string, a number, a bool or an array; nil for a table
+	Written any    `json:"written,omitempty"` // Value with its environment variables; nil if it has none
+	Origin  string `json:"origin"`            // FILE:LINE, SiteConfigName, "--data" or DefaultOrigin
+	Scope   Scope  `json:"-"`
+}
+
+// Options returns the effective configuration in the order of the sample, with each table before its options. Without all, it
+// leaves out the options that have their usual default.
+func (l Layers) Options(all bool) []Option {
+	c, d := l.read()
+	if l.Data != "" {
+		d.written["gateway.data"], d.at["gateway.data"] = value{l.Data, l.Data}, position{file: "--data"}
+	}
+	w := &walker{c: &c, d: d, all: all}
+	w.table("", reflect.ValueOf(c), reflect.ValueOf(d.defaults))
+	return w.options
+}
+
+// walker collects the options of a configuration.
+type walker struct {
+	c       *Config
+	d       *document
+	all     bool
+	options []Option
+}
+
+// table adds a table with the values in v. usual has its defaults.
+func (w *walker) table(path string, v, usual reflect.Value) {
+	_, isSet := w.d.written[path]
+	isEntry := strings.HasSuffix(path, "]")
+	isSet = isSet || !isEntry && w.d.isSet(path)
+	start := len(w.options)
+	w.options = append(w.options, Option{Path: path, Origin: w.origin(path, isSet), Scope: w.c.ScopeOf(path)})
+	var inner []declaration
+	for _, k := range keysOf(path) {
+		if field := member(v, k.key); field.Kind() == reflect.Struct || field.Kind() == reflect.Map || isList(field) {
+			inner = append(inner, k)
+		} else {
+			w.option(join(path, k.key), field, member(usual, k.key), k)
+		}
+	}
+	isEmpty := len(w.options) == start+1
+	if path == "" || isEmpty && !isEntry && !(isSet && strings.HasSuffix(path, ".tls")) { // that header alone turns TLS on
+		w.options = slices.Delete(w.options, start, start+1)
+	}
+	for _, k := range inner {
+		p, field := join(path, k.key), member(v, k.key)
+		switch {
+		case p == internalTable && !w.d.isSet(p):
+		case !isList(field):
+			w.table(p, field, member(usual, k.key))
+		case field.Len() == 0 && w.d.isSet(p):
+			w.insert(start, path, Option{Path: p, Value: []any{}, Origin: w.origin(p, true)})
+		default:
+			w.list(p, field)
+		}
+	}
+}
+
+// insert adds an option to the table that begins at index start, and adds the table's header if it is missing.
+func (w *walker) insert(start int, table string, o Option) {
+	switch {
+	case table == "":
+		w.options = slices.Insert(w.options, start, o)
+	case start < len(w.options) && w.options[start].Path == table:
+		w.options = slices.Insert(w.options, start+1, o)
+	default:
+		w.options = slices.Insert(w.options, start, Option{Path: table, Origin: o.Origin}, o)
+	}
+}
+
+func (w *walker) list(path string, entries reflect.Value) {
+	for i := range entries.Len() {
+		p, usual := fmt.Sprintf("%s[%d]", path, i), reflect.New(entries.Type().Elem()).Elem()
+		newDocument().readTable(p, entryDefaults(p), usual)
+		w.table(p, entries.Index(i), usual)
+	}
+}
+
+// member returns a field of a struct, or an entry of a map, by its key.
+func member(table reflect.Value, key string) reflect.Value {
+	if table.Kind() != reflect.Map {
+		return fieldOf(table, key)
+	}
+	if v := table.MapIndex(reflect.ValueOf(key)); v.IsValid() {
+		return v
+	}
+	return reflect.Zero(table.Type().Elem())
+}
+
+// identifying are the options that are shown for each entry of a list.
+var identifying = []string{"mqtt.listener.address", "mqtt.route.filter", "mqtt.route.stream", "stream.name"}
+
+func (w *walker) option(path string, v, usual reflect.Value, k declaration) {
+	set, isSet := w.d.written[path]
+	o := Option{Path: path, Value: set.expanded, Origin: w.origin(path, isSet), Scope: w.c.ScopeOf(path)}
+	isUsual := reflect.DeepEqual(v.Interface(), usual.Interface()) && !slices.Contains(identifying, entryNumber.ReplaceAllString(path, ""))
+	switch {
+	case !isSet && isUsual && !w.all:
+		return
+	case !isSet:
+		o.Value = toValue(v, k)
+	case !reflect.DeepEqual(set.written, set.expanded):
+		o.Written = set.written
+	}
+	if IsFileKey(path) && o.Origin == SiteConfigName {
+		o.Value, o.Written = siteFile(o.Value), siteFile(o.Written)
+	}
+	w.options = append(w.options, o)
+}
+
+// siteFile returns the value of a file's option in the site config as Option has it.
+func siteFile(v any) any {
+	name, _ := v.(string)
+	if path, isLocal := strings.CutPrefix(name, LocalFilePrefix); isLocal {
+		return path
+	}
+	if name == "" {
+		return v
+	}
+	return SiteFilePrefix + name
+}
+
+func (w *walker) origin(path string, isSet bool) string {
+	if !isSet {
+		return DefaultOrigin
+	}
+	at := w.d.positionOf(path)
+	if at.file == SiteConfigName || at.line == 0 {
+		return at.file
+	}
+	return fmt.Sprintf("%s:%d", at.file, at.line)
+}
+
+// toValue returns the TOML value that sets a field to v.
+func toValue(v reflect.Value, k declaration) any {
+	for _, choice := range k.choices() {
+		word, _ := strconv.Unquote(choice)
+		meaning := reflect.ValueOf(words[word])
+		if v.Kind() != reflect.String && meaning.IsValid() && meaning.CanConvert(v.Type()) && meaning.Convert(v.Type()).Equal(v) {
+			return word
+		}
+	}
+	switch typed := v.Interface().(type) {
+	case metadata.Inverted:
+		return !bool(typed)
+	case time.Duration:
+		return formatDuration(typed)
+	}
+	switch {
+	case v.CanInt() && strings.HasSuffix(k.allowed, "B"):
+		return formatSize(v.Int())
+	case v.CanInt():
+		return v.Int()
+	case v.CanUint():
+		return int64(v.Uint())
+	case v.Kind() == reflect.Bool:
+		return v.Bool()
+	case v.Kind() == reflect.Slice:
+		list := []any{}
+		for i := range v.Len() {
+			list = append(list, toValue(v.Index(i), declaration{}))
+		}
+		return list
+	}
+	return fmt.Sprint(cmp.Or(v.Interface(), ""))
+}
+
+// IsDefault reports whether no layer sets the option.
+func (o Option) IsDefault() bool { return o.Origin == DefaultOrigin }
+
+// Format returns options as TOML. note returns the comment behind an option, or "". If isComment reports true for an option, its
+// whole line is a comment; so is the header of a table, if that holds for it and for all its options. Both may be nil.
+func Format(options []Option, note func(Option) string, isComment func(Option) bool) string {
+	var b strings.Builder
+	for i, o := range options {
+		line := "[" + entryNumber.ReplaceAllString(o.Path, "") + "]"
+		switch _, key := split(o.Path); {
+		case o.Value != nil:
+			line = key + " = " + FormatValue(o.Value)
+		case strings.HasSuffix(o.Path, "]"):
+			line = "[" + line + "]"
+		}
+		if o.Value == nil && b.Len() > 0 {
+			b.WriteByte('\n')
+		}
+		if isComment != nil && isComment(o) && (o.Value != nil || areComments(options[i+1:], isComment)) {
+			line = "# " + line
+		}
+		if o.Value != nil && note != nil && note(o) != "" {
+			line = fmt.Sprintf("%-38s  # %s", line, strings.Join(strings.Fields(note(o)), " ")) // the name of a file must not add lines
+		}
+		b.WriteString(line + "\n")
+	}
+	return b.String()
+}
+
+// areComments reports whether all options up to the next table are comments.
+func areComments(options []Option, isComment func(Option) bool) bool {
+	for _, o := range options {
+		if o.Value == nil {
+			break
+		}
+		if !isComment(o) {
+			return false
+		}
+	}
+	return true
+}
+
+// FormatValue returns a parsed TOML value as text, on one line.
+func FormatValue(v any) string {
+	var parts []string
+	switch v := v.(type) {
+	case string:
+		return quote(v)
+	case []any:
+		for _, entry := range v {
+			parts = append(parts, FormatValue(entry))
+		}
+		return "[" + strings.Join(parts, ", ") + "]"
+	case map[string]any:
+		for _, key := range slices.Sorted(maps.Keys(v)) {
+			name := key
+			if strings.Trim(key, "abcdefghijklmnopqrstuvwxyz_") != "" || key == "" {
+				name = quote(key)
+			}
+			parts = append(parts, name+" = "+FormatValue(v[key]))
+		}
+		return "{ " + strings.Join(parts, ", ") + " }"
+	}
+	return fmt.Sprint(v)
+}
+
+// quote returns a basic string of TOML. Go's own escapes, such as \x1b, are not all valid there.
+func quote(s string) string {
+	var b strings.Builder
+	for _, r := range s {
+		switch {
+		case r == '"' || r == '\\':
+			b.WriteString(`\` + string(r))
+		case strconv.IsPrint(r):
+			b.WriteRune(r)
+		default:
+			fmt.Fprintf(&b, `\U%08X`, r)
+		}
+	}
+	return `"` + b.String() + `"`
+}
+
+// Locate gives the errors that are in the site config their places in a text from which it was made, such as an edited file.
+func (l Layers) Locate(errs Errors, file string, text []byte) {
+	values, err := ParseValues(file, text)
+	if err != nil {
+		return
+	}
+	at := positions(input{file, textfile.Plain(text)})
+	streams, _ := values["stream"].([]any)
+	c, _ := l.read()
+	for _, e := range errs {
+		path := e.Key
+		if i := -1; strings.HasPrefix(path, "stream[") {
+			fmt.Sscanf(path, "stream[%d]", &i)
+			if i >= 0 && i < len(c.Streams) && StreamIndex(streams, c.Streams[i].Name) >= 0 {
+				path = fmt.Sprintf("stream[%d%s", StreamIndex(streams, c.Streams[i].Name), path[strings.IndexByte(path, ']'):])
+			}
+		}
+		if place, ok := nearest(at, path); ok && e.File == SiteConfigName {
+			e.File, e.Line, e.Column, e.Key = file, place.line, place.column, path
+		}
+	}
+	slices.SortStableFunc(errs, func(a, b *Error) int { return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line)) })
+}

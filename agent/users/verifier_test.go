@@ -1,0 +1,33 @@
+package users
+
+import (
+	"errors"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+
+	"cistern/bridge/mqtt"
+)
+
+// oneUser is a Directory in which every name has this hash.
+type oneUser struct{ hash string }
+
+func (d *oneUser) Get(string) string { return d.hash }
+func (d *oneUser) Problem() error    { return nil }
+
+// A user who was removed while the gateway was off can't log in before the gateway has heard of that.
+func TestLoginWaitsForMissedChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hash, _ := Hash("secret", true)
+		d, caughtUp, result := &oneUser{hash}, make(chan struct{}), make(chan error, 1)
+		v := NewVerifier(d)
+		v.CaughtUp = caughtUp
+		go func() { result <- v.Authenticate(t.Context(), netip.IPv6Loopback(), "bob", []byte("secret")) }()
+		synctest.Wait()
+		d.hash = Removed
+		close(caughtUp)
+		if err := <-result; !errors.Is(err, mqtt.ErrBadCredentials) {
+			t.Errorf("got %v, want ErrBadCredentials", err)
+		}
+	})
+}
