@@ -32,17 +32,6 @@ func readCommand(c *cobra.Command, run func(c *cobra.Command, client *status.Cli
 	})
 }
 
-// queryCommand returns c as a command that prints the gateway's answer to a query, with show or as JSON.
-func queryCommand[T any](c *cobra.Command, q status.Query[T], show func(*strings.Builder, colors, T)) *cobra.Command {
-	return gatewayCommand(withJSON(c), func(c *cobra.Command, client *status.Client, _ []string) error {
-		answer, err := q.Send(c.Context(), client)
-		if err != nil {
-			return err
-		}
-		return printResult(c, answer, show)
-	})
-}
-
 // statusCommand returns c as a command that prints a part of the gateway's status. The function choose
 // returns the part. It is printed by show, or as JSON.
 func statusCommand[T any](c *cobra.Command, choose func(*status.Document, []string) (T, error), show func(b *strings.Builder, p colors, d *status.Document, part T, wide bool)) *cobra.Command {
