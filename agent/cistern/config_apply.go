@@ -9,7 +9,7 @@ import (
 
 const configApplyHelp = `Apply replaces the site config by a file, and rolls it out like "config set".
 Options that the file lacks come from each gateway's local config again.
-Relative paths in it start at its folder. The files that it names are sent as
+Relative paths start at its directory. The files that it names are sent as
 well.
 
     $ cistern config show --site-only > plant-7.toml

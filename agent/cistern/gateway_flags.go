@@ -108,7 +108,7 @@ func checkNotPlanted(file string) error {
 // packagedConfig is the configuration of the installed package.
 var packagedConfig = config.PackageFolder + "/" + config.MainFile
 
-// loadExisting is load for commands that need an existing gateway. Without flags, and without a gateway in this folder, it loads
+// loadExisting is load for commands that need an existing gateway. Without flags, and without a gateway in this directory, it loads
 // packagedConfig.
 func (f *gatewayFlags) loadExisting() (config.Config, error) {
 	f.chooseExisting()

@@ -111,7 +111,9 @@ func (w *walker) table(path string, v, usual reflect.Value) {
 		}
 	}
 	isEmpty := len(w.options) == start+1
-	if path == "" || isEmpty && !isEntry && !(isSet && strings.HasSuffix(path, ".tls")) { // that header alone turns TLS on
+	turnsTLSOn := isSet && strings.HasSuffix(path, ".tls") // even without options
+	needsHeader := !isEmpty || isEntry || turnsTLSOn
+	if path == "" || !needsHeader {
 		w.options = slices.Delete(w.options, start, start+1)
 	}
 	for _, k := range inner {
@@ -208,7 +210,8 @@ func toValue(v reflect.Value, k declaration) any {
 	for _, choice := range k.choices() {
 		word, _ := strconv.Unquote(choice)
 		meaning := reflect.ValueOf(words[word])
-		if v.Kind() != reflect.String && meaning.IsValid() && meaning.CanConvert(v.Type()) && meaning.Convert(v.Type()).Equal(v) {
+		isComparable := v.Kind() != reflect.String && meaning.IsValid() && meaning.CanConvert(v.Type())
+		if isComparable && meaning.Convert(v.Type()).Equal(v) {
 			return word
 		}
 	}
@@ -255,8 +258,10 @@ func Format(options []Option, note func(Option) string, isComment func(Option) b
 		if o.Value == nil && b.Len() > 0 {
 			b.WriteByte('\n')
 		}
-		if isComment != nil && isComment(o) && (o.Value != nil || areComments(options[i+1:], isComment)) {
-			line = "# " + line
+		if isComment != nil && isComment(o) {
+			if isUsedHeader := o.Value == nil && !areComments(options[i+1:], isComment); !isUsedHeader {
+				line = "# " + line
+			}
 		}
 		if o.Value != nil && note != nil && note(o) != "" {
 			line = fmt.Sprintf("%-38s  # %s", line, strings.Join(strings.Fields(note(o)), " ")) // the name of a file must not add lines

@@ -15,7 +15,7 @@ type Row struct {
 	Table    string // without prefix, such as "users"
 	Site     string // the name of the site, as in the configuration
 	Key      string
-	Revision uint64 // of the key's value: higher than that of the former one
+	Revision uint64 // of the key's value: higher than that of the previous one
 	Value    []byte // an empty one deletes the key
 }
 

@@ -449,7 +449,8 @@ func (s *Settings) Describe() *status.SettingsState {
 	}
 	if d != nil {
 		out.Revision = d.Revision
-		out.IsInherited = d.Text != "" && d.Revision > 0 && s.siteID() != "" && d.Site != s.siteID()
+		isFromBeforeSite := s.siteID() != "" && d.Site != s.siteID()
+		out.IsInherited = isFromBeforeSite && d.Text != "" && d.Revision > 0
 	}
 	return out
 }

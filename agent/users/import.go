@@ -174,7 +174,8 @@ func (s *Store) nextRow(name string, row []byte) string {
 	}
 	line, last := s.lines()[name], s.lastImport()
 	hasChanged := last != nil && line != last[name]
-	if line == "" || len(row) > 0 && !(hasChanged && isImported(row)) {
+	mayWrite := len(row) == 0 || hasChanged && isImported(row)
+	if line == "" || !mayWrite {
 		return ""
 	}
 	return importedPrefix + line

@@ -143,5 +143,6 @@ func (s *Server) isRemoved(o session.Owner) bool {
 	}
 	a, isSite := s.config.Accounts(o.User), s.config.WasAway != nil
 	hadPassword := s.config.Auth != nil && !o.Certified
-	return a.IsRemoved || hadPassword && a.Password == 0 && !isSite
+	hasLostPassword := hadPassword && a.Password == 0
+	return a.IsRemoved || hasLostPassword && !isSite
 }
