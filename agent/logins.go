@@ -34,6 +34,7 @@ func (a *Agent) openUsers() (err error) {
 
 // verifierIfUsers implements mqtt.Config.LateAuth.
 func (a *Agent) verifierIfUsers() mqtt.Authenticator {
+	<-a.caughtUp // the site may have got its first user while this gateway was off
 	if a.userStore.IsEmpty() {
 		return nil
 	}

@@ -158,10 +158,6 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 		c.login.UseCertificate(name)
 		return nil
 	}
-	auth := c.s.config.Auth
-	if auth == nil && c.s.config.LateAuth != nil {
-		auth = c.s.config.LateAuth()
-	}
 	switch l := c.listener; {
 	case len(p.UserName) == 0 && l.anonymous: // many devices send an empty name when none is configured
 		return nil
@@ -172,7 +168,12 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 	case l.ignoresPasswords:
 		c.unverified = true
 		return nil
-	case auth == nil:
+	}
+	auth := c.s.config.Auth
+	if auth == nil && c.s.config.LateAuth != nil {
+		auth = c.s.config.LateAuth()
+	}
+	if auth == nil {
 		return nil // without users every name is accepted
 	}
 	c.login.UsePassword(c.s.config.Accounts, string(p.UserName))
