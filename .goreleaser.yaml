@@ -1,4 +1,4 @@
-# The files of a release: see cross/release/README.md. `make release` runs GoReleaser with it, and sets Go's environment.
+# The files of a release: see cross/packaging/release/README.md. `make release` runs GoReleaser with it, and sets Go's environment.
 # It also sets the version, the commit and its time, since GoReleaser ignores a repository without a remote.
 version: 2
 project_name: cistern
@@ -9,7 +9,7 @@ snapshot:
 
 before:
   hooks:
-    - cross/release/documents {{ .Version }} build/documents
+    - cross/packaging/release/documents {{ .Version }} build/documents
 
 builds:
   # armhf means ARMv7 in Debian, and ARMv6 on Raspberry Pi OS. Programs for ARMv6 run on both.
@@ -18,19 +18,19 @@ builds:
     targets: [linux_arm_6]
     main: ./agent/cistern
     flags: [-trimpath]
-    ldflags: ["-s -w -X main.version={{ .Version }} -X main.commit={{ .Env.COMMIT }}"]
+    ldflags: ["-s -w -X cistern/agent/cli.version={{ .Version }} -X cistern/agent/cli.commit={{ .Env.COMMIT }}"]
     mod_timestamp: "{{ .Env.SOURCE_DATE_EPOCH }}"
     hooks:
       post:
         - &deb >-
-          cross/release/deb "{{ .Path }}" {{ if .Arm }}armhf{{ else }}{{ .Arch }}{{ end }} {{ .Version }} build/goreleaser
+          cross/packaging/release/deb "{{ .Path }}" {{ if .Arm }}armhf{{ else }}{{ .Arch }}{{ end }} {{ .Version }} build/goreleaser
   - <<: *build
     id: armv7
     targets: [linux_arm_7]
     hooks:
       post:
         - &image >-
-          cross/release/image "{{ .Path }}" linux/{{ .Arch }}{{ with .Arm }}/v{{ . }}{{ end }} {{ .Version }}
+          cross/packaging/release/image "{{ .Path }}" linux/{{ .Arch }}{{ with .Arm }}/v{{ . }}{{ end }} {{ .Version }}
           build/goreleaser/cistern_{{ .Version }}_image_{{ .Arch }}{{ with .Arm }}v{{ . }}{{ end }}.tar.gz
   - {<<: *build, id: 64-bit, targets: [linux_arm64_v8.0, linux_amd64_v1], hooks: {post: [*deb, *image]}}
   # The commands for operators. A gateway needs Linux.

@@ -5,9 +5,9 @@
 GO          ?= go
 STATICCHECK  = honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TAGS         = e2e,kafka,deb,docs,timed,verify
-VERSION      = $(shell cross/release/version)
+VERSION      = $(shell cross/packaging/release/version)
 COMMIT       = $(shell git rev-parse HEAD 2>/dev/null)
-LINKER       = -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
+LINKER       = -s -w -X cistern/agent/cli.version=$(VERSION) -X cistern/agent/cli.commit=$(COMMIT)
 
 # One setting for programs and tests: what one of them compiled serves the others.
 export CGO_ENABLED = 0
@@ -39,7 +39,7 @@ DATA_FLAG = $(if $(DATA),-data "$(DATA:~/%=$(HOME)/%)")
 demo: ## three gateways, a cut uplink, a kill -9, and a table with the results; DATA=file replays a CSV of readings
 	@echo 'compiling the gateway, a stand-in for Kafka and the demo. On two cores this takes about'
 	@echo '2 minutes the first time, and seconds after that.'
-	@$(GO) build -v ./agent/cistern ./cross/central/standin ./cross/demo 2>&1 | awk '/^[A-Za-z0-9.\/_-]+$$/ { if (++n % 50 == 0) { printf "  %d packages compiled\n", n; fflush() }; next } { print }'
+	@$(GO) build -v ./agent/cistern ./cross/internal/fakekafka/standin ./cross/demo 2>&1 | awk '/^[A-Za-z0-9.\/_-]+$$/ { if (++n % 50 == 0) { printf "  %d packages compiled\n", n; fflush() }; next } { print }'
 	@$(GO) build -o build/ ./cross/demo && build/demo $(DATA_FLAG)
 
 test: ## all tests that need nothing but Go
@@ -88,7 +88,7 @@ test-arm: ## the core on emulated ARM processors (qemu-user-static)
 test-timed: ## tests that measure time, and a crash of the drain at every step, every answer of Kafka
 	$(GO) test -tags timed -count=1 -p 1 -timeout 30m -run '^TestTimed' -v $(addprefix ./,$(sort $(dir $(shell git ls-files '*_timed_test.go'))))
 	CISTERN_THOROUGH=1 $(GO) test -count=1 -timeout 30m -v ./bridge/drain/kafkasink ./bridge/drain/mqttsink
-	CISTERN_THOROUGH=1 $(GO) test -count=1 -run '^TestRetry$$' -v ./agent/centre
+	CISTERN_THOROUGH=1 $(GO) test -count=1 -run '^TestRetry$$' -v ./agent/uplink
 
 FUZZTIME ?= 5s
 # Go sometimes reports the end of -fuzztime as a failure, "context deadline exceeded": its two contexts end one after the other.
@@ -102,70 +102,70 @@ fuzz: ## every Fuzz function, for FUZZTIME=5s each
 	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
 
 conformance: ## public test suites for MQTT brokers (python3, make suites)
-	$(GO) test -tags verify -count=1 -timeout 30m -parallel 4 -v ./cross/conformance
+	$(GO) test -tags verify -count=1 -timeout 30m -parallel 4 -v ./cross/compat/conformance
 
 compat: ## generated configurations and clients, at Mosquitto and at its import: 150 new seeds standalone, and 150 on three nodes (mosquitto)
-	CISTERN_COMPAT_SEEDS=150 $(GO) test -tags e2e -count=1 -timeout 60m -parallel 4 -v ./cross/compat
+	CISTERN_COMPAT_SEEDS=150 $(GO) test -tags e2e -count=1 -timeout 60m -parallel 4 -v ./cross/compat/mosquitto
 
 suites: ## build/suites: both of them, from GitHub
 	@test -d build/suites/paho.mqtt.testing || git clone -q --depth 1 https://github.com/eclipse/paho.mqtt.testing build/suites/paho.mqtt.testing
 	@test -d build/suites/mosquitto || git clone -q --depth 1 --branch v2.0.20 https://github.com/eclipse/mosquitto build/suites/mosquitto
 
 clients: ## common MQTT libraries while their gateway is killed (make libraries, mosquitto-clients)
-	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/clients
+	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/compat/clients
 
 kafka-clients: ## Kafka tools and libraries at the gateways while these are killed (make libraries, kcat, mosquitto-clients)
-	$(GO) test -tags e2e,verify -count=1 -timeout 60m -v ./cross/clients/kafkatools
+	$(GO) test -tags e2e,verify -count=1 -timeout 60m -v ./cross/compat/clients/kafkatools
 
 CLIENTS = $(CURDIR)/build/clients
 TELEGRAF_PLUGINS = inputs.kafka_consumer,inputs.mqtt_consumer,outputs.postgresql,outputs.influxdb,parsers.json
 libraries: ## build/clients: these libraries, and the example's Telegraf and Kafka Connect (python3 with pip, npm, Maven, a JDK)
-	@mkdir -p $(CLIENTS) && cp cross/clients/programs/package.json $(CLIENTS)/
-	@python3 -m pip install -q --upgrade --target $(CLIENTS)/python -r cross/clients/programs/requirements.txt
+	@mkdir -p $(CLIENTS) && cp cross/compat/clients/programs/package.json $(CLIENTS)/
+	@python3 -m pip install -q --upgrade --target $(CLIENTS)/python -r cross/compat/clients/programs/requirements.txt
 	@npm install --silent --no-audit --no-fund --prefix $(CLIENTS)
-	@mvn -B -q -f cross/clients/programs/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CLIENTS)/java
+	@mvn -B -q -f cross/compat/clients/programs/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CLIENTS)/java
 	@mvn -B -q -f docs/example/connect/pom.xml dependency:copy-dependencies -DoutputDirectory=$(CLIENTS)/connect
 	@module=github.com/influxdata/telegraf@v$$(sed -n 's/.*image: telegraf://p' docs/example/compose.yaml); $(GO) mod download $$module && \
 		$(GO) build -C "$$($(GO) env GOMODCACHE)/$$module" -tags custom,$(TELEGRAF_PLUGINS) -ldflags='-s -w' -o $(CLIENTS)/ ./cmd/telegraf
 
 test-example: ## docs/example with Kafka, Telegraf, PostgreSQL, InfluxDB and Kafka Connect (root, make libraries)
-	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/example
+	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/e2e/example
 
 test-nats: ## the recipe of docs/centre.md for a nats-server as the centre, with a real one
-	cd cross/peers && $(GO) test -count=1 -run TestNATS -v .
+	cd cross/bench/peers && $(GO) test -count=1 -run TestNATS -v .
 
 UPLOT        = 1.6.32
 UPLOT_SHA512 = 2883159c6ebccefbb95d751b0b82d010f9e1c0ec41b8bc96d401eda66e882935c89a46cb824332fa369b8cb8122cc6ac36e186cd09bf7a9ded3a4c93c6989023
 vendor-page: ## the library for the web page's plots, from the npm registry (npm)
 	@mkdir -p build && cd build && npm pack --silent uplot@$(UPLOT)
 	@cd build && echo '$(UPLOT_SHA512)  uplot-$(UPLOT).tgz' | sha512sum -c
-	@tar -xzf build/uplot-$(UPLOT).tgz -C agent/page/files/uplot --transform='s|.*/||' \
+	@tar -xzf build/uplot-$(UPLOT).tgz -C agent/admin/webui/files/uplot --transform='s|.*/||' \
 		package/LICENSE package/dist/uPlot.iife.min.js package/dist/uPlot.min.css
 
 test-page: ## the web page in a browser, with a site of three gateways (chromium)
-	cd cross/page && $(GO) test -mod=mod -count=1 -v .
+	cd cross/e2e/webui && $(GO) test -mod=mod -count=1 -v .
 
 images: ## the screenshots in docs/images (chromium, fonts-inter)
-	cd cross/page && $(GO) test -mod=mod -count=1 -run 'TestImages|TestSite' . -args -images ../../docs/images
+	cd cross/e2e/webui && $(GO) test -mod=mod -count=1 -run 'TestImages|TestSite' . -args -images ../../../docs/images
 
 verify: ## everything, the long checks included: what held, and each figure beside its goal (root, hours)
 	@.ci/run verify
 
 downloads: ## what lint and the tests against Kafka fetch, and nothing else
 	$(GO) run $(STATICCHECK) -version
-	$(GO) run ./cross/kafka/broker -fetch
+	$(GO) run ./cross/internal/apachekafka/broker -fetch
 
 test-monitoring: ## alert rules and dashboard, with Prometheus' own parser and query engine
-	cd cross/monitoring && GOWORK=off $(GO) test -count=1 .
+	cd cross/e2e/monitoring && GOWORK=off $(GO) test -count=1 .
 
 test-deb: ## packages, cards, updates, power cuts and the board, in emulators and containers (root)
-	$(GO) test -tags deb -count=1 -timeout 180m -v ./cross/deb ./cross/board
-	$(GO) test -tags docs -count=1 -run Docs -v ./agent/cistern
+	$(GO) test -tags deb -count=1 -timeout 180m -v ./cross/e2e/deb ./cross/e2e/board
+	$(GO) test -tags docs -count=1 -run Docs -v ./agent/cli
 
 PLATFORM        ?= linux/$(shell $(GO) env GOARCH)
 CONTAINER_FILES  = build/container
 container: container-files ## the image "cistern" for PLATFORM=linux/amd64, linux/arm64 or linux/arm/v7 (buildah)
-	buildah build --format docker --platform $(PLATFORM) --build-context compile=$(CONTAINER_FILES) -f cross/container/Dockerfile -t cistern cross/container
+	buildah build --format docker --platform $(PLATFORM) --build-context compile=$(CONTAINER_FILES) -f cross/packaging/container/Dockerfile -t cistern cross/packaging/container
 
 container-files: ## the files of that image, with a new program or with PROGRAM=FILE; the Dockerfile makes them in the same way
 	@mkdir -p $(CONTAINER_FILES)/data && install -m 644 /etc/ssl/certs/ca-certificates.crt $(CONTAINER_FILES)/
@@ -178,30 +178,30 @@ endif
 	@chmod 755 $(CONTAINER_FILES)/cistern
 
 test-container: ## the image for each platform: read-only, as an ordinary user, with a volume (root, buildah, qemu-user-static)
-	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/container
+	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/e2e/container
 
 e2e: ## gateways are killed and networks cut, and no confirmed record may be lost (root)
-	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/site ./cross/clients/kafkatools ./cross/compat
+	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/e2e/site ./cross/compat/clients/kafkatools ./cross/compat/mosquitto
 
 e2e-all: ## all tests of real processes, also full disks, common clients, failover times (root)
-	$(GO) test -tags e2e,verify -count=1 -timeout 60m -parallel 1 -skip TestUpgrade -v ./cross/site ./cross/bench
+	$(GO) test -tags e2e,verify -count=1 -timeout 60m -parallel 1 -skip TestUpgrade -v ./cross/e2e/site ./cross/bench
 
 test-upgrade: ## the last release, this version, and back, with backlog and devices (root, a git clone with its tags)
-	$(GO) test -tags e2e,verify -count=1 -timeout 30m -run TestUpgrade -v ./cross/site
+	$(GO) test -tags e2e,verify -count=1 -timeout 30m -run TestUpgrade -v ./cross/e2e/site
 
 kafka: ## run an Apache Kafka broker on 127.0.0.1:9092 until Ctrl-C (Java, Maven)
-	@$(GO) build -o build/kafka-broker ./cross/kafka/broker && build/kafka-broker $(ARGS)
+	@$(GO) build -o build/kafka-broker ./cross/internal/apachekafka/broker && build/kafka-broker $(ARGS)
 
 test-kafka: ## a gateway is killed while it drains to an Apache Kafka, which the test starts
-	$(GO) test -tags kafka -count=1 -timeout 20m -v ./cross/kafka
+	$(GO) test -tags kafka -count=1 -timeout 20m -v ./cross/e2e/kafka
 
-# The oldest and the newest that the drain is for, and the one between: see cross/kafka/libs.go.
+# The oldest and the newest that the drain is for, and the one between: see cross/internal/apachekafka/libs.go.
 KAFKA_VERSIONS = 2.8.2 3.9.1 4.4.0
 test-kafka-all: ## all tests of the drain with three versions of Apache Kafka
 	@set -e; for version in $(KAFKA_VERSIONS); do \
 		echo "Apache Kafka $$version"; \
-		$(GO) run ./cross/kafka/broker -version $$version -fresh -listen 127.0.0.1:0 $(GO) test -count=1 ./bridge/drain/kafkasink; \
-		KAFKA_VERSION=$$version $(GO) test -tags kafka,verify -count=1 -timeout 60m -parallel 4 -v ./cross/kafka; \
+		$(GO) run ./cross/internal/apachekafka/broker -version $$version -fresh -listen 127.0.0.1:0 $(GO) test -count=1 ./bridge/drain/kafkasink; \
+		KAFKA_VERSION=$$version $(GO) test -tags kafka,verify -count=1 -timeout 60m -parallel 4 -v ./cross/e2e/kafka; \
 	done
 
 sim: ## simulate the replication protocol with random faults: 20,000 new seeds
@@ -212,13 +212,13 @@ sim-drain: ## the drain with a simulated Kafka that is shared, forgetful and res
 	CISTERN_DRAIN_SEEDS=5000 CISTERN_DRAIN_TWICE=1 $(GO) test -count=1 -timeout 30m -run 'TestModel$$' ./bridge/drain
 
 sim-seams: ## the same with the real journal, drain, table and clients together: 3,000 new seeds; and of repacking
-	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 $(GO) test -count=1 -timeout 60m ./cross/sim/seams
+	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 $(GO) test -count=1 -timeout 60m ./cross/sim/fullstack
 	CISTERN_SIM_SEEDS=500 $(GO) test -count=1 -timeout 30m -run TestRepackingModel ./segstore
 
 # A mount namespace of its own: containers of other tests would inherit its mounts, and keep the cards busy.
 operations: ## operators copy cards, move gateways and rebuild the centre: 300 new seeds with power cuts (root)
 	CISTERN_OPERATIONS_DISKS=1 CISTERN_OPERATIONS_BASE=fresh CISTERN_OPERATIONS_SEEDS=300 \
-		unshare --mount $(GO) test -count=1 -timeout 60m ./cross/operations
+		unshare --mount $(GO) test -count=1 -timeout 60m ./cross/e2e/operations
 
 # The packaging tools are compiled once. A Debian package needs only nfpm.
 NFPM       = 2.48.0
@@ -243,16 +243,16 @@ OUT  = build/$@
 deb: $(TOOLS)/nfpm ## build/deb: the Debian package for this machine, or for ARCH=arm64, armhf or amd64
 	@test -z '$(filter-out armhf arm64 amd64,$(ARCH))' || { echo 'unknown ARCH=$(ARCH): use armhf, arm64 or amd64' >&2; exit 2; }
 	@echo 'making the package of $(VERSION) for $(strip $(ARCH)): about 30 s on two cores, and 3 minutes the first time'
-	@$(PACKAGING) cross/release/documents '$(VERSION)' build/documents
+	@$(PACKAGING) cross/packaging/release/documents '$(VERSION)' build/documents
 	@set -e; for arch in $(ARCH); do \
 		$(PACKAGING) GOOS=linux GOARCH=$${arch%hf} GOARM=6 GOARM64=v8.0 GOAMD64=v1 \
 			$(GO) build -trimpath -ldflags='$(LINKER)' -o build/linux-$$arch/ ./agent/cistern; \
-		$(PACKAGING) cross/release/deb build/linux-$$arch/cistern $$arch '$(VERSION)' $(OUT); \
+		$(PACKAGING) cross/packaging/release/deb build/linux-$$arch/cistern $$arch '$(VERSION)' $(OUT); \
 	done
 
 # The workflow sets RELEASE_KEY, and PUBLISH to the flags for an upload.
 RELEASE_KEY ?= build/trial-key
-release: $(TOOLS)/nfpm $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: programs, packages, images, SBOMs, signed checksums (buildah, ssh-keygen); see cross/release
+release: $(TOOLS)/nfpm $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: programs, packages, images, SBOMs, signed checksums (buildah, ssh-keygen); see cross/packaging/release
 	@echo 'making the release $(VERSION): about 3 minutes on two cores, and 10 minutes the first time'
 	@command -v buildah >/dev/null && command -v ssh-keygen >/dev/null || { echo 'first run: sudo apt install buildah openssh-client' >&2; exit 1; }
 	@test -e build/trial-key || ssh-keygen -q -t ed25519 -N '' -C 'for trials only' -f build/trial-key
@@ -264,7 +264,7 @@ release: $(TOOLS)/nfpm $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/rel
 	@ls -sh1 build/release && echo 'signed with $(RELEASE_KEY)'
 
 test-release: ## make release, and check its files (buildah, qemu-user-static)
-	$(GO) test -tags verify -count=1 -timeout 60m -v ./cross/release
+	$(GO) test -tags verify -count=1 -timeout 60m -v ./cross/e2e/release
 	GOARCH=386 $(GO) build -o /dev/null ./agent/cistern
 
 bench: ## the reference workload on slow links, beside franz-go and a Mosquitto bridge (Java, Maven, Mosquitto, root); DATA=file, ARGS=-help
@@ -280,7 +280,7 @@ bench-kafka: ## a gateway beside Apache Kafka, for clients that read and write (
 	@$(GO) build -o build/ ./cross/bench && build/bench -kafka $(ARGS)
 
 bench-peers: ## the default gateway beside Mosquitto and NATS, and on a small board (root); 32 minutes, ARGS=-help
-	@cd cross/peers && $(GO) build -o ../../build/bench-peers . && ../../build/bench-peers $(ARGS)
+	@cd cross/bench/peers && $(GO) build -o ../../../build/bench-peers . && ../../../build/bench-peers $(ARGS)
 
 lint: ## gofmt, vet and staticcheck
 	@test -z "$$(gofmt -l .)" || { gofmt -d .; exit 1; }
@@ -288,8 +288,8 @@ lint: ## gofmt, vet and staticcheck
 	GOGC=800 GOMEMLIMIT=2GiB $(GO) run $(STATICCHECK) -tags $(TAGS) ./...
 
 lint-nested: ## the same for the nested modules
-	cd cross/peers && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
-	cd cross/vm/kernel && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
-	cd cross/monitoring && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
-	cd cross/page && $(GO) vet . && $(GO) run $(STATICCHECK) .
-	cd cross/clients/programs && $(GO) vet -tags verify ./... && $(GO) run $(STATICCHECK) -tags verify ./...
+	cd cross/bench/peers && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
+	cd cross/internal/vm/kernel && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
+	cd cross/e2e/monitoring && $(GO) vet ./... && $(GO) run $(STATICCHECK) ./...
+	cd cross/e2e/webui && $(GO) vet . && $(GO) run $(STATICCHECK) .
+	cd cross/compat/clients/programs && $(GO) vet -tags verify ./... && $(GO) run $(STATICCHECK) -tags verify ./...

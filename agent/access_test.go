@@ -13,11 +13,11 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/status"
-	"cistern/agent/users"
+	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/await"
-	"cistern/gossip/porttest"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 )
 
 // On a site, two users have the same client id, the operator frees the id, and a removed user is disconnected

@@ -17,9 +17,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/config"
-	"cistern/agent/settings"
+	settings "cistern/agent/config/siteconfig"
 	"cistern/agent/status"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest/ingesttest"

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent/audit"
+	"cistern/agent/admin/audit"
 	"cistern/agent/config"
-	"cistern/agent/settings"
+	settings "cistern/agent/config/siteconfig"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

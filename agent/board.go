@@ -7,9 +7,9 @@ import (
 	"os"
 	"time"
 
-	"cistern/agent/process"
+	"cistern/agent/host/process"
 	"cistern/firmware/board"
-	"cistern/gossip/atomicfile"
+	"cistern/gossip/base/atomicfile"
 )
 
 // offRetry is the interval between attempts to switch the computer off.
@@ -108,7 +108,7 @@ func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
 }
 
 // poweroffEnv is the environment variable with the path of a file. When it exists, systemd switches the computer off: see
-// cross/deb/package/gpio.conf.
+// cross/packaging/deb/gpio.conf.
 const poweroffEnv = "CISTERN_POWEROFF"
 
 // findPoweroff sets a.poweroff if the gateway may switch the computer off.

@@ -16,13 +16,13 @@ import (
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 
-	"cistern/agent/process"
-	"cistern/agent/report"
-	"cistern/agent/settings"
+	settings "cistern/agent/config/siteconfig"
+	report "cistern/agent/health"
+	"cistern/agent/host/process"
 	"cistern/agent/status"
 	"cistern/firmware/board"
-	"cistern/gossip/await"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/retry"
 )
 
 // boardGateway is a gateway with a fake board. A restart makes a new agent, not a new process.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/report"
+	report "cistern/agent/health"
 	"cistern/agent/status"
 	"cistern/firmware/board"
 )

@@ -8,9 +8,9 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/client"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/retry"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
 

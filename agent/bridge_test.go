@@ -12,11 +12,11 @@ import (
 	"cistern/agent/status"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/client"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
-	"cistern/gossip/await"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

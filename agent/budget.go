@@ -5,7 +5,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/firmware/board"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // The budget "auto" spreads the life of a card over cardYears. Cards don't report their endurance, so these are the figures

@@ -6,9 +6,9 @@ import (
 	"io"
 	"log/slog"
 
-	"cistern/agent/bundle"
-	"cistern/agent/clock"
+	"cistern/agent/admin/bundle"
 	"cistern/agent/config"
+	"cistern/agent/host/clock"
 )
 
 // BundleParts returns the parts of a support bundle that don't need a running gateway, by the names of their files.

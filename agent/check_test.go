@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"cistern/agent/config"
-	"cistern/bridge/certs/certstest"
-	"cistern/gossip/porttest"
+	"cistern/bridge/auth/certs/certstest"
+	"cistern/gossip/base/porttest"
 )
 
 // checkStart calls CheckStart for a configuration and a data folder.

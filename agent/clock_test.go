@@ -10,10 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/agent/clock"
 	"cistern/agent/config"
-	"cistern/gossip/await"
-	"cistern/gossip/porttest"
+	"cistern/agent/host/clock"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/segstore/batch"
 )
 

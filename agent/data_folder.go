@@ -9,11 +9,11 @@ import (
 	"strings"
 
 	"cistern/agent/config"
-	"cistern/agent/listen"
-	"cistern/agent/process"
+	"cistern/agent/host/listen"
+	"cistern/agent/host/process"
 	"cistern/agent/status"
-	"cistern/bridge/admission"
-	"cistern/gossip/atomicfile"
+	"cistern/bridge/netutil/admission"
+	"cistern/gossip/base/atomicfile"
 	"cistern/segstore/vfs"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/agent/settings"
+	settings "cistern/agent/config/siteconfig"
 	"cistern/agent/status"
 	"cistern/bridge/downlink"
 	"cistern/gossip/metadata"

@@ -21,15 +21,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"cistern/agent/clock"
 	"cistern/agent/config"
+	"cistern/agent/host/clock"
 	"cistern/agent/status"
 	"cistern/bridge/downlink"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	"cistern/gossip/porttest"
 	"cistern/segstore/batch"
 )
 

@@ -11,7 +11,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/bridge/mqtt/mosquittotest"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 )

@@ -3,10 +3,10 @@ package agent
 import (
 	"context"
 
-	"cistern/agent/listen"
-	"cistern/bridge/broker"
-	"cistern/bridge/broker/group"
-	"cistern/bridge/drain/shape"
+	"cistern/agent/host/listen"
+	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/kafka/broker"
+	"cistern/bridge/kafka/group"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
 )

@@ -16,9 +16,9 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/site"
 	"cistern/bridge/drain"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	"cistern/gossip/porttest"
 )
 
 // runWithKafka runs a gateway that serves Kafka clients.

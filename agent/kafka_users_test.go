@@ -17,9 +17,9 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"cistern/agent/config"
-	"cistern/agent/users"
-	"cistern/gossip/await"
-	"cistern/gossip/porttest"
+	"cistern/bridge/auth/users"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 )
 
 // TestKafkaUsers: Kafka clients have the users and access rules of MQTT clients.

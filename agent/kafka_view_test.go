@@ -8,8 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/gossip/await"
-	"cistern/gossip/porttest"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 )
 
 // TestKafkaSameView: a consumer on site and one at the centre read the same records in the same order, whether devices or

@@ -13,7 +13,7 @@ import (
 	"cistern/agent/config"
 	"cistern/bridge/mqtt"
 	"cistern/gossip"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"

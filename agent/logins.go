@@ -4,13 +4,13 @@ import (
 	"context"
 
 	"cistern/agent/config"
-	"cistern/agent/process"
-	"cistern/agent/settings"
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/host/process"
 	"cistern/agent/status"
-	"cistern/agent/users"
-	"cistern/bridge/certs"
+	access "cistern/bridge/auth/acl"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
-	"cistern/bridge/mqtt/access"
 )
 
 // openUsers reads the users and access rules of MQTT and Kafka clients.

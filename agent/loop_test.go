@@ -15,8 +15,8 @@ import (
 
 	"cistern/agent/status"
 	"cistern/bridge/mqtt/mosquittotest"
-	"cistern/gossip/await"
-	"cistern/gossip/porttest"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 )
 
 // observer is an MQTT client that subscribes to plant/#.

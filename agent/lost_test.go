@@ -12,8 +12,8 @@ import (
 
 	"cistern/agent/status"
 	"cistern/bridge/drain"
-	"cistern/gossip/await"
-	"cistern/gossip/incident"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"

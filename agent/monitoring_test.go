@@ -156,7 +156,7 @@ func TestWarningRules(t *testing.T) {
 
 // metricsInSource returns the names of metrics in the source of the packages that count or serve them.
 func metricsInSource(t *testing.T) (names []string) {
-	for _, dir := range []string{".", "status", "../bridge/mqtt", "../bridge/mqtt/*", "../bridge/broker", "../bridge/broker/*"} {
+	for _, dir := range []string{".", "status", "../bridge/mqtt", "../bridge/mqtt/*", "../bridge/kafka/broker", "../bridge/kafka/group"} {
 		files, err := filepath.Glob(dir + "/*.go")
 		if err != nil || len(files) == 0 {
 			t.Fatalf("%s: got %v, %v; want Go files", dir, files, err)

@@ -8,16 +8,16 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"cistern/agent/process"
+	"cistern/agent/host/process"
 	"cistern/agent/status"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/floating"
+	message "cistern/bridge/record"
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
+	floating "cistern/gossip/vip"
 	"cistern/segstore/ingest"
 )
 

@@ -13,9 +13,9 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	"cistern/gossip/porttest"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )

@@ -10,9 +10,9 @@ import (
 
 	"cistern/agent/status"
 	"cistern/bridge/mqtt/mosquittotest"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	"cistern/gossip/porttest"
 	"cistern/segstore/batch"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"cistern/agent/status"
 	"cistern/bridge/export"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest/ingesttest"

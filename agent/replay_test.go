@@ -20,10 +20,10 @@ import (
 	"cistern/bridge/drain/replay"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/export"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

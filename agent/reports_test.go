@@ -14,7 +14,7 @@ import (
 
 	"cistern/agent/fleet"
 	"cistern/agent/status"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest/ingesttest"

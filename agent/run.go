@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	"cistern/agent/listen"
-	"cistern/agent/process"
-	"cistern/agent/settings"
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/host/listen"
+	"cistern/agent/host/process"
 	"cistern/firmware/board"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Run runs a gateway and watches its board. It returns nil after a clean stop when ctx ends, or the error of a part

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/retained"
-	"cistern/gossip/atomicfile"
-	"cistern/gossip/incident"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/table"
 )

@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"cistern/agent/status"
-	"cistern/agent/users"
+	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // greed uses up one shared thing. take is called until the gateway reports a shortage.

@@ -12,10 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"cistern/agent/config"
-	"cistern/agent/process"
-	"cistern/gossip/await"
+	"cistern/agent/host/process"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	"cistern/gossip/porttest"
 	"cistern/gossip/quorum"
 	"cistern/segstore/batch"
 )

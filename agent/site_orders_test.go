@@ -10,7 +10,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/bridge/drain"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

@@ -10,9 +10,9 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/status"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	"cistern/gossip/porttest"
 	"cistern/segstore/batch"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"cistern/agent/status"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/quorum"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 

@@ -10,11 +10,11 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/status"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	"cistern/gossip/porttest"
 	"cistern/gossip/quorum"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/transport/sitekey"
 )
 
 // newSiteKey returns the file of a new key.

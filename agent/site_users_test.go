@@ -4,9 +4,9 @@ import (
 	"slices"
 	"testing"
 
-	"cistern/agent/operator"
-	"cistern/agent/users"
-	"cistern/gossip/await"
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/users"
+	"cistern/gossip/base/await"
 	"cistern/segstore/table"
 )
 

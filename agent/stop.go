@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/agent/process"
-	"cistern/agent/report"
+	report "cistern/agent/health"
+	"cistern/agent/host/process"
 	"cistern/agent/status"
 	"cistern/firmware/board"
 )

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 
-	"cistern/agent/audit"
+	"cistern/agent/admin/audit"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/metadata"
 	"cistern/segstore"

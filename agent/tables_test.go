@@ -10,9 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"cistern/agent/status"
-	"cistern/agent/users"
+	"cistern/bridge/auth/users"
 	"cistern/bridge/export"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

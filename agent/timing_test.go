@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // Tests of whole agents run in real time. So their time limits are long enough for a busy

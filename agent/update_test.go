@@ -10,10 +10,10 @@ import (
 	"strings"
 	"testing"
 
+	update "cistern/agent/rollout/upgrade"
+	updatetest "cistern/agent/rollout/upgrade/upgradetest"
 	"cistern/agent/status"
-	"cistern/agent/update"
-	"cistern/agent/update/updatetest"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // startClient starts an agent and returns a client for it.

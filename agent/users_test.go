@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"cistern/agent/config"
-	"cistern/agent/operator"
-	"cistern/agent/users"
-	"cistern/gossip/await"
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/users"
+	"cistern/gossip/base/await"
 )
 
 // passwordFile is a password file in which the hash of each password is always the same.

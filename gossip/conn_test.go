@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func TestConnectionsPerHost(t *testing.T) {

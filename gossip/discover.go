@@ -19,7 +19,7 @@ import (
 	"golang.org/x/net/ipv4"
 	"golang.org/x/net/ipv6"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 const (

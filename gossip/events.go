@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"cistern/gossip/sitekey"
+	"cistern/gossip/transport/sitekey"
 )
 
 // events implements memberlist's callbacks. Most of them are called under memberlist's

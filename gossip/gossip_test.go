@@ -17,8 +17,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"cistern/gossip/await"
-	"cistern/gossip/porttest"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 )
 
 // childEnv makes the test binary run childMain instead of the tests. A test that needs a network namespace starts it so.

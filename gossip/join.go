@@ -15,8 +15,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"cistern/gossip/retry"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/transport/sitekey"
 )
 
 // joinMax is how many addresses are tried at a time.

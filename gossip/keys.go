@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"cistern/gossip/metadata"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/transport/sitekey"
 )
 
 // keys are the site keys that this gateway accepts. A site's key is changed on one gateway after the other.

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/base/await"
+	"cistern/gossip/transport/sitekey"
 )
 
 // The site key is changed on one gateway after the other. First all get the new key beside the old one, then the old one

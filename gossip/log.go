@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 const linesMax = 64 // queued lines of memberlist's log

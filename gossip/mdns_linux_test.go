@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
-	"cistern/gossip/await"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/base/await"
+	"cistern/gossip/transport/sitekey"
 )
 
 func init() { childMain = mdnsChild }

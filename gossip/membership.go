@@ -14,8 +14,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"cistern/gossip/retry"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/transport/sitekey"
 )
 
 // Config is the configuration of a Membership.

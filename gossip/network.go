@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"syscall"
 
-	"cistern/gossip/port"
+	port "cistern/gossip/transport"
 )
 
 // bindAttempts limits the search for a port that is free for both TCP and UDP.

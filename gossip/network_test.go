@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // memoryNetwork connects gateways of one process. Data arrives at once, or not at all if a gateway is disconnected.

@@ -17,7 +17,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/gossip/metadata"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/transport/sitekey"
 )
 
 func fullMeta() Meta {

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 var (

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Probes were half of all packets of an idle site. So a gateway that is idle announces Meta.Resting, and sends heartbeats to

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // A gateway without configured addresses restarts before a probe fails. The others have to join it, or it stays alone

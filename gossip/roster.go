@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 const (

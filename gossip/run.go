@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // republishPause is the least time between two updates of Meta.

@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/gossip/await"
-	"cistern/gossip/porttest"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
+	"cistern/gossip/transport/sitekey"
 )
 
 // gateway is a running Membership.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Limits on the memory that anybody on the network can make this gateway use. Packets and

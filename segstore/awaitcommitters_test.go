@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // AwaitCommitters writes nothing, and returns an error while a committer hangs.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 )

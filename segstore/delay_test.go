@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"

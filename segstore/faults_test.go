@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs/vfstest"
 )

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/gossip/flushtime"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/flushtime"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"

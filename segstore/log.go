@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/gossip/invariant"
+	"cistern/gossip/base/invariant"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/segment"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
 )

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"sync"
 
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore/batch"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"

@@ -10,7 +10,7 @@ import (
 	"sort"
 	"syscall"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // maxReadFailures limits the unreadable ranges that a store remembers. A disk that is gone has one for each read.

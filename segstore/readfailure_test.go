@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"testing"
 
-	"cistern/gossip/await"
-	"cistern/gossip/incident"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/incident"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs/vfstest"
 )

@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/segment"
 )
 

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/packed"

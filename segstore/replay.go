@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/packed"

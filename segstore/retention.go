@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 )

@@ -3,7 +3,7 @@ package segstore
 import (
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"sync"
 
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 	"cistern/segstore/segment"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 )
 

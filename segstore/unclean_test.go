@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore/vfs/vfstest"
 )
 

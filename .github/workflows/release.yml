@@ -1,4 +1,4 @@
-# Makes the draft of a release for a tag such as v0.9.0. See cross/release/README.md.
+# Makes the draft of a release for a tag such as v0.9.0. See cross/packaging/release/README.md.
 name: release
 
 on:
@@ -27,7 +27,7 @@ jobs:
           GITHUB_TOKEN: ${{ github.token }}
           KEY: ${{ secrets.RELEASE_KEY }}
         run: |
-          test -n "$KEY" || { echo "the secret RELEASE_KEY is missing: see cross/release/README.md"; exit 1; }
+          test -n "$KEY" || { echo "the secret RELEASE_KEY is missing: see cross/packaging/release/README.md"; exit 1; }
           (umask 077 && echo "$KEY" >"$RUNNER_TEMP/key")
           awk '/^## / { n++; next } n == 1' CHANGELOG.md >"$RUNNER_TEMP/notes.md"
           env -u KEY make release RELEASE_KEY="$RUNNER_TEMP/key" PUBLISH="--release-notes $RUNNER_TEMP/notes.md"

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"cistern/firmware/board"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func TestBoardKeys(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/source"

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 const bridgeTable = "[uplink.mqtt]\nurl = 'mqtt://h'\nclient_id = 'c'\n"

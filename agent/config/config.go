@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"cistern/agent/login"
-	"cistern/bridge/broker"
+	login "cistern/agent/admin/basicauth"
+	"cistern/bridge/kafka/broker"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
 	"cistern/firmware/board"

@@ -12,7 +12,7 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 

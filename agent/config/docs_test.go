@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 var tomlBlock = regexp.MustCompile("(?s)```toml\n(.*?)```")

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"cistern/gossip/sys"
+	"cistern/gossip/base/sys"
 )
 
 // namedFile is a file that a key of the configuration names.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func write(t *testing.T, path, text string, mode os.FileMode) {

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"cistern/gossip/base/textfile"
 	"cistern/gossip/metadata"
-	"cistern/gossip/textfile"
 )
 
 // Layers are the inputs from which a gateway has computed its configuration. A command on another machine can repeat that, also

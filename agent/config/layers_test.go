@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func TestEnvironmentVariables(t *testing.T) {

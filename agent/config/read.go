@@ -13,7 +13,7 @@ import (
 
 	"github.com/pelletier/go-toml/v2"
 
-	"cistern/gossip/textfile"
+	"cistern/gossip/base/textfile"
 )
 
 // fileBytesMax is the largest size of a configuration file. The sample has 20 KiB.

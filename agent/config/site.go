@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"cistern/agent/operator"
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/operator"
 	"cistern/bridge/mqtt"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // withKey is the shortest configuration of a gateway in a site.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt"

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain/pace"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func TestUplinkKeys(t *testing.T) {

@@ -11,9 +11,9 @@ import (
 	"strconv"
 	"strings"
 
-	"cistern/agent/login"
-	"cistern/agent/operator"
-	"cistern/bridge/certs"
+	login "cistern/agent/admin/basicauth"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/operator"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/kafka"
@@ -21,9 +21,9 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/firmware/board"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/transport/sitekey"
 )
 
 // validate checks the rules that the sample can't declare, and sets defaults that depend on other keys.

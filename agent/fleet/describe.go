@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"cistern/agent/status"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

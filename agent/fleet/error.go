@@ -15,7 +15,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/kafka"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // Codes of problems of a Reader.

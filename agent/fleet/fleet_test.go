@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"cistern/agent/status"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 var start = time.Unix(1_800_000_000, 0)

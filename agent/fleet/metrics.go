@@ -3,7 +3,7 @@ package fleet
 import (
 	"io"
 
-	"cistern/bridge/metric"
+	"cistern/gossip/base/metric"
 )
 
 // WriteMetrics writes the view as Prometheus text. Names that a gateway has at /metrics, too, mean the same.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"cistern/agent/status"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func TestWriteMetrics(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/agent/status"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

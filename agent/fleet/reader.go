@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"cistern/bridge/kafka"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
 

@@ -22,7 +22,7 @@ import (
 
 	"cistern/agent/status"
 	"cistern/bridge/kafka"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

@@ -7,7 +7,7 @@ import (
 
 	"cistern/agent/status"
 	"cistern/bridge/drain"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // scope has the gateways that a text speaks about.

@@ -6,7 +6,7 @@ import (
 
 	"cistern/agent/status"
 	"cistern/bridge/drain"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // Way is the way of the messages from the devices to the centre, for people.

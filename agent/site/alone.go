@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"slices"
 
+	"cistern/gossip/base/retry"
+	solo "cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
-	"cistern/gossip/solo"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
 )

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"cistern/gossip"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/replica"
 	"cistern/segstore/replica/repair"
 	"cistern/segstore/vfs"

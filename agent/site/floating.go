@@ -8,8 +8,8 @@ import (
 
 	"cistern/agent/config"
 	"cistern/gossip"
-	"cistern/gossip/floating"
 	"cistern/gossip/metadata"
+	floating "cistern/gossip/vip"
 )
 
 var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: write address = ":1883" in [[mqtt.listener]]`)

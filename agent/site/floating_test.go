@@ -7,8 +7,8 @@ import (
 	"cistern/agent/config"
 	"cistern/bridge/mqtt"
 	"cistern/gossip"
-	"cistern/gossip/floating"
 	"cistern/gossip/metadata"
+	floating "cistern/gossip/vip"
 )
 
 // The facts are those of g1. g2 leads the only partition.

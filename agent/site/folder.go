@@ -14,9 +14,9 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/agent/config"
-	"cistern/agent/process"
+	"cistern/agent/host/process"
 	"cistern/bridge/drain"
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/segstore"

@@ -7,9 +7,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"cistern/agent/invite"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/site/invite"
 	"cistern/agent/status"
-	"cistern/agent/update"
 )
 
 // invite carries out status.Invite.

@@ -3,7 +3,7 @@ package site
 import (
 	"fmt"
 
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/segstore"
 )
 

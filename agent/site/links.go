@@ -8,10 +8,10 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/gossip"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/port"
 	"cistern/gossip/quorum"
-	"cistern/gossip/retry"
+	port "cistern/gossip/transport"
 	"cistern/segstore/forward"
 )
 

@@ -4,8 +4,8 @@ import (
 	"net"
 	"sync"
 
-	"cistern/gossip/port"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
+	port "cistern/gossip/transport"
 )
 
 // peerListener accepts connections from followers, and calls onClose when a follower closes one. Without onClose, a

@@ -6,9 +6,9 @@ import (
 	"net"
 	"testing"
 
-	"cistern/gossip/await"
-	"cistern/gossip/port"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/base/await"
+	port "cistern/gossip/transport"
+	"cistern/gossip/transport/sitekey"
 )
 
 // TestPeerListener: onClose is called once with the name of a gateway that closes its connection. It is not called when

@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	"cistern/agent/process"
+	"cistern/agent/host/process"
 	"cistern/gossip"
-	"cistern/gossip/atomicfile"
-	"cistern/gossip/retry"
-	"cistern/gossip/sitekey"
-	"cistern/gossip/textfile"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/base/textfile"
+	"cistern/gossip/transport/sitekey"
 )
 
 // Memory is the file in the data folder with which a gateway finds its site, without mDNS and without join.

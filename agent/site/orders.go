@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"cistern/agent/operator"
 	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )

@@ -9,8 +9,8 @@ import (
 
 	"cistern/agent/status"
 	"cistern/bridge/drain"
+	"cistern/gossip/base/human"
 	"cistern/gossip/controller"
-	"cistern/gossip/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/forward"

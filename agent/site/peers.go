@@ -10,7 +10,7 @@ import (
 
 	"cistern/agent/status"
 	"cistern/gossip"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

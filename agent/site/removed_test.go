@@ -9,10 +9,10 @@ import (
 	"testing"
 
 	"cistern/agent/config"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	"cistern/gossip/porttest"
-	"cistern/gossip/sitekey"
+	"cistern/gossip/transport/sitekey"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )

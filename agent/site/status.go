@@ -8,7 +8,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/status"
 	"cistern/gossip"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 )

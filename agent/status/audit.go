@@ -7,9 +7,9 @@ import (
 	"net/http"
 	"strings"
 
-	"cistern/agent/audit"
-	"cistern/agent/owner"
-	"cistern/agent/settings"
+	"cistern/agent/admin/audit"
+	settings "cistern/agent/config/siteconfig"
+	owner "cistern/agent/host/privdrop"
 )
 
 // auditing says how the requests of a route get into the audit log.

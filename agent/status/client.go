@@ -19,10 +19,10 @@ import (
 	"syscall"
 	"unicode/utf8"
 
-	"cistern/agent/owner"
-	"cistern/agent/update"
+	owner "cistern/agent/host/privdrop"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Errors of a Client that can't connect.

@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func TestEscapeControls(t *testing.T) {

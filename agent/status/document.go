@@ -4,13 +4,13 @@ import (
 	"iter"
 	"time"
 
-	"cistern/agent/settings"
+	settings "cistern/agent/config/siteconfig"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
-	"cistern/gossip/incident"
-	"cistern/gossip/invariant"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/invariant"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

@@ -3,8 +3,8 @@ package status
 import (
 	"cmp"
 
-	"cistern/bridge/metric"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/metric"
 )
 
 // Forecast is the time until a gateway's disk is full: until it rejects new records, or drops the oldest ones of streams

@@ -8,7 +8,7 @@ import (
 	_ "net/http/pprof" // on http.DefaultServeMux, which nothing else uses
 	"time"
 
-	"cistern/bridge/admission"
+	"cistern/bridge/netutil/admission"
 	"cistern/gossip/metadata"
 )
 

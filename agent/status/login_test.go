@@ -8,10 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent/login"
-	"cistern/agent/users"
-	"cistern/bridge/certs/certstest"
-	"cistern/gossip/await"
+	login "cistern/agent/admin/basicauth"
+	"cistern/bridge/auth/certs/certstest"
+	"cistern/bridge/auth/users"
+	"cistern/gossip/base/await"
 )
 
 // serveWithLogin starts a server with HTTPS and the user anna, whose password is "secret".

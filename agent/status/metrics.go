@@ -10,9 +10,9 @@ import (
 
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
-	"cistern/bridge/metric"
 	"cistern/firmware/board"
-	"cistern/gossip/invariant"
+	"cistern/gossip/base/invariant"
+	"cistern/gossip/base/metric"
 	"cistern/gossip/metadata"
 )
 

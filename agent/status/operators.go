@@ -6,8 +6,8 @@ import (
 	"net"
 	"net/http"
 
-	"cistern/agent/audit"
-	"cistern/gossip/sys"
+	"cistern/agent/admin/audit"
+	"cistern/gossip/base/sys"
 )
 
 // requireOperator rejects the admin requests of clients that are no operators.

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent/operator"
-	"cistern/gossip/await"
-	"cistern/gossip/port"
+	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/await"
+	port "cistern/gossip/transport"
 )
 
 // The site's key alone, which is on every card, is only enough for orders between gateways.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent/audit"
+	"cistern/agent/admin/audit"
 )
 
 const (

@@ -6,9 +6,9 @@ import (
 	"net/http"
 	"net/url"
 
-	"cistern/agent/backup"
+	"cistern/agent/admin/backup"
 	"cistern/agent/config"
-	"cistern/agent/settings"
+	settings "cistern/agent/config/siteconfig"
 )
 
 // maxDocumentBytes is the size of a request with a settings.Document.

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent/settings"
-	"cistern/agent/update"
-	"cistern/gossip/await"
+	settings "cistern/agent/config/siteconfig"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/gossip/base/await"
 )
 
 // roundTrip sends an order to a handler that returns answer, and returns the answer that the client gets.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/agent/update"
+	update "cistern/agent/rollout/upgrade"
 )
 
 // Orders for a gateway that runs from the Debian package. update.System explains them.

@@ -15,8 +15,8 @@ import (
 	"testing/iotest"
 	"time"
 
-	"cistern/agent/update"
-	"cistern/gossip/await"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/gossip/base/await"
 )
 
 // fakeUpdates refuses all signatures but "good". It notes its calls.

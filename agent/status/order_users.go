@@ -1,6 +1,6 @@
 package status
 
-import "cistern/agent/users"
+import "cistern/bridge/auth/users"
 
 // Admin requests for the user store: see package users.
 var (

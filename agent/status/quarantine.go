@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // Quarantine describes the quarantine: the stream of records that the centre refuses for good.

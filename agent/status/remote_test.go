@@ -16,13 +16,13 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"cistern/agent/audit"
-	"cistern/agent/operator"
-	"cistern/agent/owner"
-	"cistern/gossip/await"
-	"cistern/gossip/port"
-	"cistern/gossip/porttest"
-	"cistern/gossip/sitekey"
+	"cistern/agent/admin/audit"
+	owner "cistern/agent/host/privdrop"
+	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
+	port "cistern/gossip/transport"
+	"cistern/gossip/transport/sitekey"
 )
 
 // remoteServer is a Server behind a site port.

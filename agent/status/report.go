@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent/settings"
-	"cistern/gossip/human"
+	settings "cistern/agent/config/siteconfig"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

@@ -16,11 +16,11 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 	"golang.org/x/net/netutil"
 
-	"cistern/agent/audit"
+	"cistern/agent/admin/audit"
+	login "cistern/agent/admin/basicauth"
 	"cistern/agent/config"
-	"cistern/agent/login"
-	"cistern/agent/operator"
-	"cistern/bridge/admission"
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/netutil/admission"
 )
 
 // Limits of the server, so that it takes little memory and time from the journal.

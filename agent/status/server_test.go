@@ -17,7 +17,7 @@ import (
 	"testing"
 
 	"cistern/bridge/mqtt"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func init() { readTimeout, writeTimeout = await.Limit, await.Limit }

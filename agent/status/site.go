@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"cistern/gossip"
-	"cistern/gossip/floating"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
+	floating "cistern/gossip/vip"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
 )

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/quorum"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"

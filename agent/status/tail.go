@@ -9,8 +9,8 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
 )
 
 // TailQuery selects committed records.

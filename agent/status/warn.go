@@ -8,11 +8,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/agent/settings"
-	"cistern/agent/update"
+	settings "cistern/agent/config/siteconfig"
+	update "cistern/agent/rollout/upgrade"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // warnOfGrowth sets and clears the warning about backlogs that keep growing. It describes the partition that grows fastest.

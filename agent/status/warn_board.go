@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"cistern/firmware/board"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // WarnOfBoard sets and clears the warnings about the board.

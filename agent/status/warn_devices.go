@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // problemsShown is the number of problems that the detail of a warning names.

@@ -7,7 +7,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

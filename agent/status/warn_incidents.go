@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/human"
-	"cistern/gossip/incident"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/incident"
 )
 
 // incidentTime is how long a warning lasts after its last incident, unless it has to be dismissed. The hints of the warnings state it.

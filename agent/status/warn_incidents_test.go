@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 )
 
 func incidentCodes(d *Document) (codes []Code, details string) {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/forward"

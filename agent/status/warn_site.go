@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	"cistern/gossip/floating"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
+	floating "cistern/gossip/vip"
 )
 
 // warnOfSite sets and clears the warnings about the site and this gateway's part in it.

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	"cistern/gossip/floating"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
+	floating "cistern/gossip/vip"
 	"cistern/segstore"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"

@@ -9,7 +9,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // warnOfTimes warns about topics that change or delete old records. An age limit that a long outage would exceed is reported at

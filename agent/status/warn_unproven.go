@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"cistern/bridge/drain"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // TimeSource says how a gateway knows the time. A higher one is better.

@@ -10,8 +10,8 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/human"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

@@ -10,8 +10,8 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/replica"
 	"cistern/segstore/table"

@@ -8,7 +8,7 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 )
 
 // gate decides which commands one connection gets, and when. It implements mqtt.CommandGate; the connection's lock guards it.

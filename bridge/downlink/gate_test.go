@@ -8,7 +8,7 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 )
 
 // A standalone gateway holds its stored commands until it knows whether its disk is an old image, or has no uplink.

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/human"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 )

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"sync"
 
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/retry"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 )
 
 // index has the table's entries by topic, so that a gate can find the commands around a local message. It lags behind the table

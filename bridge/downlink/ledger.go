@@ -17,10 +17,10 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/human"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/table"
 )

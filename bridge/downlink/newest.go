@@ -1,7 +1,7 @@
 package downlink
 
 import (
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 

@@ -5,9 +5,9 @@ import (
 	"encoding/json"
 	"time"
 
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 

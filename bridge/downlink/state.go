@@ -9,7 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/mqtt"
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 )
 
 // TableName and TableBytes are the name and the size of Config.Table.

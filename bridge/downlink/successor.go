@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
 	"cistern/segstore/batch"
 )
 

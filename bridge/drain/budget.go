@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // budget limits the memory of all read buffers. Tickets are granted in the order of requests, so that

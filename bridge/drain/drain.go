@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Limits of an attempt.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

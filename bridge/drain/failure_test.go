@@ -12,8 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/drain/shape"
-	"cistern/bridge/mqtt/message"
+	shape "cistern/bridge/drain/rebatch"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

@@ -14,8 +14,8 @@ import (
 
 	"cistern/bridge/drain/lease"
 	"cistern/bridge/drain/pace"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // flow sends a range of a partition's records in order, under its own producer id.

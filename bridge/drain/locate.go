@@ -6,8 +6,8 @@ import (
 	"math"
 	"slices"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // This file has what a flow does with the result of a lookup: it begins at a target, continues there, or sends records again.

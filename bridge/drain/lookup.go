@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"cistern/bridge/drain/lease"
-	"cistern/bridge/drain/shape"
-	"cistern/gossip/retry"
+	shape "cistern/bridge/drain/rebatch"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
 	"cistern/segstore/batch"
 )
 

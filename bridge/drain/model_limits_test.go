@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

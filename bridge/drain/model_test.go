@@ -18,9 +18,9 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
-	"cistern/gossip/invariant"
+	"cistern/gossip/base/invariant"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // mutants has known errors for TestMutants. The model has to find each of them.

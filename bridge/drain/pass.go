@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // passRequest is a flow's request to the limiter for its next piece.

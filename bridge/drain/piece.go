@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
 	"cistern/segstore/batch"
 )
 

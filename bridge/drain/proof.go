@@ -1,6 +1,6 @@
 package drain
 
-import "cistern/gossip/invariant"
+import "cistern/gossip/base/invariant"
 
 // proof is the newest range of records that the centre has acknowledged. It is stored beside the cursors, and no decision
 // depends on it. So it can check them: see package invariant.

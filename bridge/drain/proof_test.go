@@ -5,7 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"cistern/gossip/invariant"
+	"cistern/gossip/base/invariant"
 )
 
 // TestAssertions: without its fork, a leader with a short log makes the next one send records again. Both assertions fail. The

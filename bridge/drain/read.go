@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // reasonText returns the text of an error for the status. If a certificate is the cause, it begins with the

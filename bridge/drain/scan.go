@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
 )
 
 const (

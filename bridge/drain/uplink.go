@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // UplinkState is the state of a Sink's connection to the centre. While it is connected, UplinkState also

@@ -13,7 +13,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"

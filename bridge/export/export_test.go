@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"

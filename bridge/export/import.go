@@ -12,7 +12,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"cistern/gossip/atomicfile"
+	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"

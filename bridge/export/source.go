@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"

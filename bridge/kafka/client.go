@@ -12,8 +12,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/gossip/retry"
-	"cistern/gossip/rpc"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/transport/rpc"
 )
 
 // Client sends requests to one cluster. Its methods may be called from any goroutine, and never retry.

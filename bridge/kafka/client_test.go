@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	streams "cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

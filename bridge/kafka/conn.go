@@ -9,8 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/gossip/retry"
-	"cistern/gossip/rpc"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/transport/rpc"
 )
 
 // Conn is a connection to a broker, with any number of requests in flight. The broker answers them in order.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"cistern/gossip/rpc"
+	"cistern/gossip/transport/rpc"
 )
 
 // Errors of connections. An error code in a broker's response becomes a *kerr.Error instead: see [Code].

@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/bridge/progress/slowlink"
+	"cistern/bridge/netutil/progress/slowlink"
 )
 
 // partedResponse is a Fetch response in parts. Its records are larger than one write.

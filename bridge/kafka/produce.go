@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"cistern/gossip/rpc"
+	"cistern/gossip/transport/rpc"
 	"cistern/segstore/batch"
 
 	"github.com/twmb/franz-go/pkg/kmsg"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/gossip/rpc"
+	"cistern/gossip/transport/rpc"
 )
 
 // A broker answers a client without TLS with an alert, if its port requires TLS: type 21, version 3.x, 2 bytes.

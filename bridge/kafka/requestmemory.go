@@ -3,7 +3,7 @@ package kafka
 import (
 	"time"
 
-	"cistern/gossip/share"
+	share "cistern/gossip/base/quota"
 )
 
 // While a request waits for memory, those of its own holder that are being received have to make progress: arrivalBytes

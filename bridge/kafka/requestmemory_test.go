@@ -15,8 +15,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/gossip/await"
-	"cistern/gossip/share"
+	"cistern/gossip/base/await"
+	share "cistern/gossip/base/quota"
 )
 
 // TestHalfSentRequests: clients that stop in the middle of requests keep no others from being served.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/bridge/progress"
-	"cistern/gossip/share"
+	"cistern/bridge/netutil/progress"
+	share "cistern/gossip/base/quota"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/gossip/retry"
-	"cistern/gossip/share"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
 )
 
 // Limits of a server.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // pipeListener is a listener in memory, for tests in a synctest bubble.

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"cistern/bridge/admission"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/share"
+	"cistern/bridge/netutil/admission"
+	share "cistern/gossip/base/quota"
 )
 
 // Clients share the limits for connections and memory. At a limit the holder with the most gives way: see package share.

@@ -1,8 +1,8 @@
 package mqtt
 
 import (
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
 )
 
 // clientLimits are the limits that a client has set in its CONNECT.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func TestBrokenPacketsEndTheConnection(t *testing.T) {

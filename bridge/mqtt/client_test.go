@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"cistern/bridge/leaktest"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/leaktest"
 	"cistern/segstore/batch"
 )
 

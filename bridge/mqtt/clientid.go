@@ -10,8 +10,8 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/retry"
-	"cistern/gossip/share"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
 )
 
 // Client ids are scoped by user. Connections, sessions and wills are found by a session key, and two users with one id have

@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/bridge/progress"
+	"cistern/bridge/netutil/progress"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // A command from upstream is a record of metadata.OrdersStream, which subscribers read like any other. Package downlink decides

@@ -10,12 +10,12 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/session"
+	message "cistern/bridge/record"
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )

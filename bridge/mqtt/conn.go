@@ -11,13 +11,13 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/bridge/admission"
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/bridge/progress"
-	"cistern/gossip/share"
+	"cistern/bridge/netutil/admission"
+	"cistern/bridge/netutil/progress"
+	message "cistern/bridge/record"
+	share "cistern/gossip/base/quota"
 	"cistern/segstore/ingest"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/share"
+	share "cistern/gossip/base/quota"
 )
 
 // clientIDMax is the largest size of a client id. MQTT 3.1.1 requires at least 23 bytes.

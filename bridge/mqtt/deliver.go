@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	message "cistern/bridge/record"
 )
 
 // deliveries has the unsent and unacknowledged messages for one subscriber. conn.mu guards it; reader is constant.

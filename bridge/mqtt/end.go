@@ -11,7 +11,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/sys"
+	"cistern/gossip/base/sys"
 )
 
 // A connection ends in two phases.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
 )
 
 // expiryWarning is the remaining time from which on a certificate is reported. For short-lived certificates it is a sixth of

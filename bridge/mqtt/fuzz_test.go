@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // FuzzServer sends arbitrary bytes after a CONNECT. The server must close the connection, and still answer another client.

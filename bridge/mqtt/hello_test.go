@@ -14,9 +14,9 @@ import (
 
 	"golang.org/x/crypto/cryptobyte"
 
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // helloWith returns a ClientHello with these extensions, in records of at most size bytes.

@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // idleCount returns the number of idle connections.

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/share"
+	share "cistern/gossip/base/quota"
 )
 
 // lastingMemory is the memory for data that clients may keep for years: subscriptions, and packet ids of QoS 2 messages.

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"cistern/bridge/admission"
-	"cistern/bridge/certs"
-	"cistern/gossip/retry"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/netutil/admission"
+	"cistern/gossip/base/retry"
 )
 
 // tcpKeepAlive is the interval of TCP keep-alive probes. They detect lost clients that use no MQTT keep alive. The interval

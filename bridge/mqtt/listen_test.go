@@ -5,11 +5,11 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/bridge/certs"
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // on returns g with connections to its listener number i.

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"time"
 
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Account is the state of a user name. The zero value is that of a name that never was a user.

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"

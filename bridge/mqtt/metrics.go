@@ -6,9 +6,9 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"cistern/bridge/metric"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/metric"
 )
 
 // counters has the metrics of the server.

@@ -5,7 +5,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // A client with a session gets a QoS 2 message once, also if its gateway fails and it continues at another one.

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"sync"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/progress"
+	"cistern/bridge/netutil/progress"
+	message "cistern/bridge/record"
 )
 
 // output has the unsent bytes for one client. conn.mu guards it. The writer reads taken without the lock.

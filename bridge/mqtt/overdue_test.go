@@ -7,7 +7,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // A gateway has hung for longer than the keep alive, and the client has connected to another one. The gateway refuses QoS 2

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // wantProblem waits until the server has a problem, and returns it. There must be only one.

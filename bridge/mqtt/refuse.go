@@ -10,11 +10,11 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	message "cistern/bridge/record"
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )

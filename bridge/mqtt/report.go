@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/share"
+	share "cistern/gossip/base/quota"
 )
 
 // Problems returns the reasons why devices or their messages are refused now. The most frequent reason comes first.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

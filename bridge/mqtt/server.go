@@ -9,13 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/bridge/admission"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/human"
-	"cistern/gossip/retry"
-	"cistern/gossip/share"
+	"cistern/bridge/netutil/admission"
+	"cistern/gossip/base/human"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
 )
 
 // Server is an MQTT server. Listen opens the listeners. Run serves clients until its context ends.

@@ -5,9 +5,9 @@ import (
 	"slices"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 

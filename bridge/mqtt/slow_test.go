@@ -16,11 +16,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/certs"
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/progress/slowlink"
-	"cistern/gossip/await"
+	"cistern/bridge/netutil/progress/slowlink"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )

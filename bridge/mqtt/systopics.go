@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/retry"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 )
 
 // Topics under $SYS/broker have the same names and meanings as in Mosquitto, for programs that monitor a broker. Their

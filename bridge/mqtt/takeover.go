@@ -10,9 +10,9 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/bridge/progress"
-	"cistern/gossip/retry"
-	"cistern/gossip/sys"
+	"cistern/bridge/netutil/progress"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/base/sys"
 )
 
 // claimID makes c the connection of a session key. If another connection has the key, claimID ends it first, and waits

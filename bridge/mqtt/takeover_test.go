@@ -10,7 +10,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

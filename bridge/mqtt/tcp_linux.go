@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"cistern/bridge/progress"
+	"cistern/bridge/netutil/progress"
 )
 
 // tcpConn is a TCP connection that only has a descriptor until a Read or Write has to wait. Then it passes the descriptor to

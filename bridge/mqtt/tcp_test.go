@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // A tcpConn behaves like a net.TCPConn, with and without the poller, and after it has left the poller.

@@ -11,8 +11,8 @@ import (
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 
-	"cistern/bridge/certs/certstest"
-	"cistern/gossip/await"
+	"cistern/bridge/auth/certs/certstest"
+	"cistern/gossip/base/await"
 )
 
 // Tests with paho and the tools of Mosquitto.

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/packet"
 )
 

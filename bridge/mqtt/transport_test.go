@@ -13,10 +13,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/certs"
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // startTLS starts a server with a certificate from a.

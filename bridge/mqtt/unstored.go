@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"

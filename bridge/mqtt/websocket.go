@@ -15,9 +15,9 @@ import (
 	"strings"
 	"time"
 
-	"cistern/bridge/admission"
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/progress"
+	"cistern/bridge/netutil/admission"
+	"cistern/bridge/netutil/progress"
 )
 
 // webSocket carries MQTT in the binary messages of a WebSocket connection (RFC 6455). The first Read makes the

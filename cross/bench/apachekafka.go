@@ -13,8 +13,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"cistern/cross/kafka"
-	"cistern/cross/rig"
+	kafka "cistern/cross/internal/apachekafka"
+	"cistern/cross/internal/rig"
 )
 
 var kafkaEach = flag.Duration("each", time.Minute, "with -kafka: length of a row, which its servers share in turns")

@@ -9,9 +9,9 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/cross/load"
-	"cistern/cross/rig"
-	"cistern/gossip/retry"
+	"cistern/cross/internal/load"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/retry"
 	"cistern/segstore"
 	"cistern/segstore/vfs"
 )

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"cistern/cross/rig"
-	"cistern/cross/smallboard"
-	"cistern/gossip/retry"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/smallboard"
+	"cistern/gossip/base/retry"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"cistern/agent/users"
-	"cistern/cross/load"
+	"cistern/bridge/auth/users"
+	"cistern/cross/internal/load"
 )
 
 // connectingDevices measures the CPU time for the logins of devices that connect at the same time, as after a power cut.

@@ -12,7 +12,7 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	"cistern/cross/rig"
+	"cistern/cross/internal/rig"
 	"cistern/segstore/packed"
 )
 
@@ -112,9 +112,9 @@ func startQueuingMosquitto(ctx context.Context, c *cell, dir string) (string, er
 	return mqttCase{inflight: defaultInflight}.startMosquitto(ctx, c, fmt.Sprintf("persistence true\npersistence_location %s/\n", dir))
 }
 
-// startNATS compiles the version of nats-server that cross/peers names.
+// startNATS compiles the version of nats-server that cross/bench/peers names.
 func (p *plan) startNATS(ctx context.Context, c *cell, dir string) (string, error) {
-	if err := rig.Build(ctx, "cross/peers", p.dir, "github.com/nats-io/nats-server/v2"); err != nil {
+	if err := rig.Build(ctx, "cross/bench/peers", p.dir, "github.com/nats-io/nats-server/v2"); err != nil {
 		return "", err
 	}
 	address, err := rig.FreeAddress()

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/cross/rig"
+	"cistern/cross/internal/rig"
 	"cistern/gossip/metadata"
 )
 

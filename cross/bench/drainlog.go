@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )

@@ -14,7 +14,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
 	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/cross/rig"
+	"cistern/cross/internal/rig"
 )
 
 // failover replays the whole data set through a three-node site, with an outage and a killed leader.

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"cistern/cross/rig"
+	"cistern/cross/internal/rig"
 )
 
 const cardRemark = "0.2 ms per write, 0.1 ms per 4 KiB, 4 ms per flush."

@@ -25,10 +25,10 @@ import (
 	"strings"
 	"time"
 
-	"cistern/cross/build"
-	"cistern/cross/dataset"
-	"cistern/cross/rig"
-	"cistern/cross/smallboard"
+	"cistern/cross/internal/dataset"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/smallboard"
+	"cistern/cross/internal/tool"
 )
 
 // plan has the options of a run.
@@ -75,7 +75,7 @@ var drainSections = []section{
 // kafkaSections need Java and Maven.
 var kafkaSections = []section{{"apache", apacheKafka}}
 
-func main() { build.Command("bench", run) }
+func main() { tool.Main("bench", run) }
 
 func run(ctx context.Context, args []string) error {
 	if len(args) == 3 && args[0] == childArgument {

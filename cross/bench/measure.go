@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/cross/load"
-	"cistern/cross/rig"
+	"cistern/cross/internal/load"
+	"cistern/cross/internal/rig"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
 )

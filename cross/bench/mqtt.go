@@ -13,7 +13,7 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/cross/rig"
+	"cistern/cross/internal/rig"
 )
 
 // Values of Mosquitto's max_inflight_messages, which it announces as its Receive Maximum.

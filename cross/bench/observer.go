@@ -11,8 +11,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/cross/rig"
-	"cistern/gossip/retry"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/retry"
 )
 
 const (

@@ -16,10 +16,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/status"
-	mqttrecord "cistern/bridge/mqtt/message"
-	"cistern/cross/load"
-	"cistern/cross/rig"
-	"cistern/gossip/retry"
+	mqttrecord "cistern/bridge/record"
+	"cistern/cross/internal/load"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/retry"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/cross/dataset"
+	"cistern/cross/internal/dataset"
 )
 
 func TestMain(m *testing.M) {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/cross/dataset"
+	"cistern/cross/internal/dataset"
 )
 
 func TestSequenceCheck(t *testing.T) {

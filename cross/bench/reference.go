@@ -11,9 +11,9 @@ import (
 	"strconv"
 	"strings"
 
-	"cistern/cross/dataset"
-	"cistern/cross/kafka"
-	"cistern/cross/rig"
+	kafka "cistern/cross/internal/apachekafka"
+	"cistern/cross/internal/dataset"
+	"cistern/cross/internal/rig"
 )
 
 // referenceSections measure the reference workload: devices with one message in flight, gateways with

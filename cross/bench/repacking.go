@@ -8,9 +8,9 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/cross/load"
-	"cistern/cross/rig"
-	"cistern/cross/smallboard"
+	"cistern/cross/internal/load"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/smallboard"
 	"cistern/segstore"
 )
 

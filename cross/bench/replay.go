@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"cistern/cross/dataset"
-	"cistern/cross/load"
-	"cistern/cross/rig"
-	"cistern/gossip/retry"
+	"cistern/cross/internal/dataset"
+	"cistern/cross/internal/load"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/retry"
 )
 
 // maxDevices is the number of devices, unless the readings have fewer topics.

@@ -15,12 +15,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/cross/central"
-	"cistern/cross/kafka"
-	"cistern/cross/load"
-	"cistern/cross/rig"
+	kafka "cistern/cross/internal/apachekafka"
+	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/load"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // The topic is large, shared and busy: other sites write to all its partitions, beside the link.
@@ -81,7 +81,7 @@ func (k *kafkaUpstream) startApache(ctx context.Context, dir string) error {
 }
 
 func (k *kafkaUpstream) startStandin(ctx context.Context, dir string) error {
-	if err := rig.Build(ctx, ".", dir, "cistern/cross/central/standin"); err != nil {
+	if err := rig.Build(ctx, ".", dir, "cistern/cross/internal/fakekafka/standin"); err != nil {
 		return err
 	}
 	broker := rig.NewCentre(filepath.Join(dir, "standin"), "", k.advertised)

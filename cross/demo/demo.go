@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"cistern/cross/dataset"
-	"cistern/cross/rig"
-	"cistern/gossip/human"
+	"cistern/cross/internal/dataset"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

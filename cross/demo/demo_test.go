@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/cross/dataset"
-	"cistern/cross/rig"
+	"cistern/cross/internal/dataset"
+	"cistern/cross/internal/rig"
 )
 
 // The table at the end is based on the sequence numbers in the payloads.

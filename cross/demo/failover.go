@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"cistern/agent/status"
-	"cistern/cross/rig"
-	"cistern/gossip/human"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"cistern/agent/status"
-	"cistern/cross/rig"
+	"cistern/cross/internal/rig"
 )
 
 // view returns a site with a partition for each name in leaders. A question mark behind the

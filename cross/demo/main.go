@@ -1,5 +1,5 @@
 // Command demo runs a three-node site on this machine for half a minute. MQTT clients replay machine
-// readings (see cross/dataset), which the gateways send to a fake Kafka broker over a simulated LTE link.
+// readings (see cross/internal/dataset), which the gateways send to a fake Kafka broker over a simulated LTE link.
 // Meanwhile the uplink is cut, and a gateway is killed and started again.
 //
 // At the end the demo prints a table with lost, duplicated and disordered messages. It exits
@@ -16,8 +16,8 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/cross/dataset"
-	"cistern/cross/rig"
+	"cistern/cross/internal/dataset"
+	"cistern/cross/internal/rig"
 )
 
 func main() {

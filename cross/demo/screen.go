@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/cross/rig"
+	"cistern/cross/internal/rig"
 
 	"golang.org/x/term"
 )

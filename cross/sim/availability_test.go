@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/cross/guarantees"
+	"cistern/cross/internal/guarantees"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )

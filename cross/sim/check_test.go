@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"cistern/cross/guarantees"
+	"cistern/cross/internal/guarantees"
 	"cistern/segstore/forward"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/cross/guarantees"
+	"cistern/cross/internal/guarantees"
 	"cistern/segstore/replica"
 )
 

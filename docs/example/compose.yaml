@@ -12,7 +12,7 @@ services:
     depends_on: [cistern]
 
   cistern:
-    build: {context: ../.., dockerfile: cross/container/Dockerfile}
+    build: {context: ../.., dockerfile: cross/packaging/container/Dockerfile}
     hostname: cistern
     read_only: true
     ports: ["127.0.0.1:1883:1883"]

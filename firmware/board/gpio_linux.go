@@ -53,7 +53,7 @@ func openLine(l Line) (gpio.PinIO, func(), error) {
 //     gpiochip0. gpioioctl then closes the chip twice, and after that descriptor 0. The
 //     next line would get descriptor 0, for which gpioioctl reports no edges. So Open is
 //     called before other files are opened, and descriptor 0 is restored here. The test
-//     is in cross/board.
+//     is in cross/e2e/board.
 var findChips = sync.OnceValue(func() error {
 	paths, _ := filepath.Glob("/dev/gpiochip*") // the pattern is valid
 	for _, path := range paths {

@@ -8,7 +8,7 @@ import (
 
 	"periph.io/x/conn/v3/gpio"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Pattern is a blinking pattern of the status LED. It shows the gateway's state.

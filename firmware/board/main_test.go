@@ -6,7 +6,7 @@ import (
 	"runtime"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // TestMain fails if a goroutine still runs after the tests.

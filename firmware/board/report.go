@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"cistern/gossip/sys"
+	"cistern/gossip/base/sys"
 )
 
 // Report is the state of a board. Values that the board does not report are left out.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // eachDrive runs a test with a mounted drive and with an image file. Both have these files.

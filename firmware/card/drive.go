@@ -13,7 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"cistern/gossip/atomicfile"
+	"cistern/gossip/base/atomicfile"
 )
 
 // drive is the FAT partition of a card. Names have slashes.

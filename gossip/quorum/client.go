@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
-	"cistern/gossip/rpc"
+	"cistern/gossip/transport/rpc"
 )
 
 // client sends requests to other gateways. Each gateway has one connection, which carries many requests at once.

@@ -10,9 +10,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 func testMachine() *machine { return newMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)) }

@@ -9,10 +9,10 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
-	"cistern/gossip/incident"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // machine implements raft.FSM. It applies changes to the image and publishes each

@@ -13,7 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // pendingFuture is a raft.Future that ends when the channel is closed.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Raft's leader sends each follower 5 to 10 heartbeats within Profile.Heartbeat. They were three quarters of all

@@ -5,8 +5,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Hint returns the image as if every entry in this gateway's log were committed.

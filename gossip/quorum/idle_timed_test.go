@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/port"
-	"cistern/gossip/sitekey"
+	port "cistern/gossip/transport"
+	"cistern/gossip/transport/sitekey"
 )
 
 // TestTimedIdle measures the CPU time of three idle gateways that are connected by site ports with TLS.

@@ -15,9 +15,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 const (

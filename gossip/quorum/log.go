@@ -4,7 +4,7 @@ import (
 	"io"
 	"log/slog"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 
 	"github.com/hashicorp/go-hclog"
 )

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // notifier sends the raft leader's commit index to the followers at once. Raft itself

@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Quorum is one gateway's member of the site's raft cluster. All methods may be

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"cistern/gossip"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func names(n int) (list []string) {

@@ -12,9 +12,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/boltfile"
+	"cistern/gossip/base/boltfile"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Report is the state of a site according to the flash of one gateway.

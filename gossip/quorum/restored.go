@@ -13,7 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // ErrDiverged means that the site's log contradicts entries that this gateway has applied: one of the two

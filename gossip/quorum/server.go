@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/port"
+	port "cistern/gossip/transport"
 )
 
 // serve accepts connections of other gateways until ctx ends. The port limits their number.

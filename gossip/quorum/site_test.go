@@ -17,9 +17,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // inBubble runs a test in virtual time. The clock stands still while a gateway computes or writes, so a slow machine causes

@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 	bolt "go.etcd.io/bbolt"
 
-	"cistern/gossip/boltfile"
-	"cistern/gossip/flushtime"
+	"cistern/gossip/base/boltfile"
+	"cistern/gossip/base/flushtime"
 )
 
 // FileName is the file in Config.Dir with all durable state of the quorum.

@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 	bolt "go.etcd.io/bbolt"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func openTestStore(t *testing.T, dir string) *store {

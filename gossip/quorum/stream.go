@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/port"
+	port "cistern/gossip/transport"
 )
 
 // streamLayer implements raft.StreamLayer on the site port.

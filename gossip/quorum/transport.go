@@ -6,7 +6,7 @@ import (
 	"io"
 	"sync"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 
 	"github.com/hashicorp/raft"
 )

@@ -8,8 +8,8 @@ import (
 
 	"github.com/klauspost/compress/gzip"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // LevelMax is the level of gzip with the best compression. 1 is the fastest.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/invariant"
+	"cistern/gossip/base/invariant"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"

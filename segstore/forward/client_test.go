@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"

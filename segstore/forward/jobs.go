@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // readers limits how many partitions read their parked logs at the same time. The others wait in a queue.

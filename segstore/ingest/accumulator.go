@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"

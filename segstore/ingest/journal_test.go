@@ -10,8 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
 	"cistern/segstore/batch"
 )
 

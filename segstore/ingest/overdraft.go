@@ -3,7 +3,7 @@ package ingest
 import (
 	"context"
 
-	"cistern/gossip/share"
+	share "cistern/gossip/base/quota"
 	"cistern/segstore/batch"
 )
 

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // On a site of several gateways the batches of a group go to different leaders, and each is

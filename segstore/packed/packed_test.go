@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"testing"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"

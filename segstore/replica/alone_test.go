@@ -9,9 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	solo "cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
-	"cistern/gossip/solo"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs/vfstest"

@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -263,7 +263,7 @@ func (p fakePeers) Fetch(ctx context.Context, to metadata.Member, r *FetchReques
 		return nil, errNoConnection
 	}
 	for i := range a.Partitions {
-		if part := &a.Partitions[i]; part.Err != nil { // like bridge/peer
+		if part := &a.Partitions[i]; part.Err != nil { // like bridge/kafka/peer
 			part.Err = fmt.Errorf("gateway %d: %w", to.ID, part.Err)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore"
 )
 

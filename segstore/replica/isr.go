@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Back-off of ISR changes that were refused or got no answer.

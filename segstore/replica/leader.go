@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/invariant"
+	"cistern/gossip/base/invariant"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

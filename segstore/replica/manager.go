@@ -14,8 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/replica/repair"
 )

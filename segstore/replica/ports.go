@@ -87,7 +87,7 @@ type Divergence struct {
 	EndOffset int64
 }
 
-// Peers sends requests to the other gateways. bridge/peer implements it.
+// Peers sends requests to the other gateways. bridge/kafka/peer implements it.
 type Peers interface {
 	// Fetch sends a request to a leader. An error means that no answer came.
 	Fetch(ctx context.Context, to metadata.Member, r *FetchRequest) (*FetchAnswer, error)

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // killWithCheckpoint kills a gateway, and replaces the checkpoint of its replica. After an empty one, the next process

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"cistern/gossip/incident"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica/repair"

@@ -4,7 +4,7 @@ import (
 	"context"
 	"iter"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // watcher collects the changed keys for one call of Changes. So a slow caller delays nothing, and needs no more

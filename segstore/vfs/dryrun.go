@@ -9,7 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"cistern/gossip/sys"
+	"cistern/gossip/base/sys"
 )
 
 // DryRun is a file system that discards all writes, so that opening a store changes nothing. Without permission to

@@ -8,9 +8,9 @@ import (
 	"sort"
 	"syscall"
 
-	"cistern/gossip/sys"
+	"cistern/gossip/base/sys"
 
-	"cistern/gossip/atomicfile"
+	"cistern/gossip/base/atomicfile"
 )
 
 // ErrLocked means that a file is locked already.

@@ -9,7 +9,7 @@ import (
 
 	"cistern/bridge/downlink"
 	"cistern/bridge/kafka"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // finder finds the offset at which the site goes on in one partition.

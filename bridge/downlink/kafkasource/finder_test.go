@@ -14,7 +14,7 @@ import (
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // A site waits for the offset of its group, but not for ever.

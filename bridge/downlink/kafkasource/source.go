@@ -17,7 +17,7 @@ import (
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Source reads the commands of one site. It implements downlink.Source.

@@ -22,8 +22,8 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/await"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -122,7 +122,7 @@ func TestDocumentedTestsExist(t *testing.T) {
 	await.NoError(t, err)
 	sinks, err := filepath.Glob("../*sink/*_test.go")
 	await.NoError(t, err)
-	realKafka, err := filepath.Glob("../../../cross/kafka/*_test.go")
+	realKafka, err := filepath.Glob("../../../cross/e2e/kafka/*_test.go")
 	await.NoError(t, err)
 	var tests []byte
 	for _, name := range append(sinks, realKafka...) {

@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"cistern/bridge/kafka"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // brokerSender sends the batches of all partitions to one broker. The senders of the partitions

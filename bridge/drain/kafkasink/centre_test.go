@@ -24,7 +24,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore/batch"
 )
 

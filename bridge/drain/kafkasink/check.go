@@ -16,7 +16,7 @@ import (
 
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/kafka"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // checkParallelism limits the connections that Check opens at a time. More TLS handshakes would not pass a satellite link within

@@ -17,11 +17,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // checkCase is a cluster, and what Check has to say about it.

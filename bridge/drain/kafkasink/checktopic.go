@@ -14,7 +14,7 @@ import (
 
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/kafka"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 

@@ -15,7 +15,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/segstore/batch"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // dial is a connection attempt, shared by all senders to a broker. broker and err are set when done is closed.

@@ -13,7 +13,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/lease"
 	"cistern/bridge/kafka"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
 

@@ -15,7 +15,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // cursorOf decodes the stored cursor of a log's partition.

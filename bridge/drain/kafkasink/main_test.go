@@ -3,7 +3,7 @@ package kafkasink
 import (
 	"testing"
 
-	"cistern/bridge/leaktest"
+	"cistern/gossip/base/leaktest"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }

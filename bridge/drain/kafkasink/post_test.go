@@ -12,7 +12,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // Values are posted to a compacted topic, which Post creates. A partition that can't be drained does not delay them.

@@ -6,7 +6,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Run keeps the metadata and the state of the uplink up to date until ctx ends. All other methods use them.

@@ -11,12 +11,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"cistern/bridge/certs"
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 func secret(text string) func(context.Context) (string, error) {

@@ -11,7 +11,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // Kafka's topic settings that decide whether an old record keeps its timestamp.

@@ -16,7 +16,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

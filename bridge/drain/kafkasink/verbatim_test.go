@@ -8,7 +8,7 @@ import (
 
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

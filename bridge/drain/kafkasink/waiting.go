@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // throttleShownFor is how long the status names the quota after a broker's throttle time is over.

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // checkInterval is the interval at which a gateway reads an entry that it waits for, and checks its own leases.

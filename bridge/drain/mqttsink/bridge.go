@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/client"
-	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	mqttmessage "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Role is a gateway's part in a bridge. A bridge has one client id, so only one gateway of a site may use that at a time.

@@ -9,7 +9,7 @@ import (
 
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // broker is a fake MQTT broker. With reply set, it answers each PUBLISH with the result. Without reply, it acknowledges

@@ -10,9 +10,9 @@ import (
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 const (

@@ -11,11 +11,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // expectCheck runs a check, and compares its lines with patterns.

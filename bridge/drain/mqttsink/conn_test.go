@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/client"

@@ -8,8 +8,8 @@ import (
 	"time"
 	"unicode/utf8"
 
-	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	mqttmessage "cistern/bridge/record"
 	"cistern/segstore/batch"
 )
 

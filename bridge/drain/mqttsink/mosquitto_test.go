@@ -17,8 +17,8 @@ import (
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/mosquittotest"
-	"cistern/gossip/await"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/retry"
 )
 
 const windowSize = 64

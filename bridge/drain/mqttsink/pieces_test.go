@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"cistern/bridge/drain"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

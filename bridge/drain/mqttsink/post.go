@@ -10,7 +10,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // postsClient ends the client id of the connection for posts.

@@ -11,7 +11,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 

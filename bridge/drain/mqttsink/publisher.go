@@ -12,8 +12,8 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // publisher publishes the records of one flow over a connection.

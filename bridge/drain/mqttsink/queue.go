@@ -9,8 +9,8 @@ import (
 	"sync"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 

@@ -8,7 +8,7 @@ import (
 	"cistern/bridge/drain/replay"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // replayLog is a replay.Log without a time index.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	mqttmessage "cistern/bridge/mqtt/message"
+	mqttmessage "cistern/bridge/record"
 )
 
 // retainRetry is the time after which the retain flag is tried again at a broker that seemed to reject it.

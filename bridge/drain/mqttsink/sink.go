@@ -13,12 +13,12 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/client"
-	mqttmessage "cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
-	"cistern/gossip/human"
+	mqttmessage "cistern/bridge/record"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Limits of the sink.

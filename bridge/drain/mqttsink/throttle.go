@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 const (

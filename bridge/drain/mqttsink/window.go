@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // minWindow is the number of messages that may be in flight before the broker has acknowledged any.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // DialFunc opens a TCP connection.

@@ -12,11 +12,11 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
-	"cistern/bridge/drain/shape"
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/human"
+	shape "cistern/bridge/drain/rebatch"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 )
 

@@ -22,8 +22,8 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/await"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

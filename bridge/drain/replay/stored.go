@@ -3,7 +3,7 @@ package replay
 import (
 	"time"
 
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
 	"cistern/segstore/batch"
 )
 

@@ -11,9 +11,9 @@ import (
 	"sync"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/drain/shape"
+	shape "cistern/bridge/drain/rebatch"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )

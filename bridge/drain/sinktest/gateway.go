@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"cistern/bridge/drain"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Epoch is the leader epoch of all records.

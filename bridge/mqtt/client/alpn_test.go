@@ -7,8 +7,8 @@ import (
 	"net"
 	"testing"
 
-	"cistern/bridge/certs/certstest"
-	"cistern/gossip/await"
+	"cistern/bridge/auth/certs/certstest"
+	"cistern/gossip/base/await"
 )
 
 func TestALPN(t *testing.T) {

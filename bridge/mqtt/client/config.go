@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"cistern/bridge/certs"
-	"cistern/gossip/retry"
+	"cistern/bridge/auth/certs"
+	"cistern/gossip/base/retry"
 )
 
 // Config has the settings of a connection to a broker.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Protocol is a variant of MQTT. Its values are those of the option protocol.

@@ -10,9 +10,9 @@ import (
 	"net"
 	"testing"
 
-	"cistern/bridge/certs"
-	"cistern/bridge/certs/certstest"
-	"cistern/gossip/await"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/certs/certstest"
+	"cistern/gossip/base/await"
 )
 
 func TestNegotiate(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/progress"
+	"cistern/bridge/netutil/progress"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // Link is a connection for a caller that subscribes. It sends PINGREQ while Next waits. One goroutine reads, and any may call Send and Close.

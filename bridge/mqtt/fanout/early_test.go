@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
 	"cistern/segstore/batch"
 )
 

@@ -9,12 +9,12 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"cistern/bridge/metric"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/metric"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
-	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
 )
 
 // A message of $SYS is delivered to the matching subscriptions while their clients are connected.

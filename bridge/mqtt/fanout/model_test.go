@@ -15,8 +15,8 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

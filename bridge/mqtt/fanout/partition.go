@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // partition is a partition that has readers. Its tails are the goroutines that read the log.

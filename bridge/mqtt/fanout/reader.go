@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 
 	"cistern/bridge/mqtt/packet"
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
 )
 
 // Reader has the subscriptions of one session, and its position in each partition that they may

@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
 )
 
 const (

@@ -21,10 +21,10 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
 	"cistern/segstore/batch"
 )
 

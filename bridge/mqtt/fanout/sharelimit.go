@@ -5,7 +5,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/gossip/share"
+	share "cistern/gossip/base/quota"
 )
 
 // Each shared subscription reads the log by itself, and writes its positions to flash. It stays while its members are away. So

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 )
 
 // Site is the table in which gateways agree on shared subscriptions. Each gateway that has or had

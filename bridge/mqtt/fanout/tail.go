@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/incident"
-	"cistern/gossip/retry"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/retry"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 )
 
 const (

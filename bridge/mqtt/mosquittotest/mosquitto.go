@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
-	"cistern/gossip/await"
-	"cistern/gossip/porttest"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 )
 
 // Broker is a broker on a loopback port of its own.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 

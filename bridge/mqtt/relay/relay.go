@@ -18,10 +18,10 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/port"
-	"cistern/gossip/retry"
+	port "cistern/gossip/transport"
 )
 
 // Protocol is the name of this protocol at the site port.

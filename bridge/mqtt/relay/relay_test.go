@@ -13,13 +13,13 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/await"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	"cistern/gossip/port"
-	"cistern/gossip/porttest"
-	"cistern/gossip/sitekey"
+	port "cistern/gossip/transport"
+	"cistern/gossip/transport/sitekey"
 )
 
 // gateway is a Relay on a site port.

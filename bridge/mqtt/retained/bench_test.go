@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/ingest"

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/table"

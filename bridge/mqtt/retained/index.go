@@ -16,14 +16,14 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"cistern/bridge/metric"
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/human"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/metric"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
-	"cistern/gossip/share"
 	"cistern/segstore"
 	"cistern/segstore/table"
 )

@@ -3,7 +3,7 @@ package retained
 import (
 	"time"
 
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 

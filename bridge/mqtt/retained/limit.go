@@ -4,9 +4,9 @@ import (
 	"maps"
 	"slices"
 
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/human"
-	"cistern/gossip/share"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/human"
+	share "cistern/gossip/base/quota"
 	"cistern/segstore/table"
 )
 

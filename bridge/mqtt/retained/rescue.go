@@ -6,9 +6,9 @@ import (
 	"sync"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/table"
 )

@@ -13,8 +13,8 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/gossip/atomicfile"
-	"cistern/gossip/human"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"

@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest/ingesttest"
 	"cistern/segstore/table"

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/human"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
 )

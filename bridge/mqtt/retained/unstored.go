@@ -6,8 +6,8 @@ import (
 	"maps"
 	"time"
 
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/retry"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 )
 
 // unstoredPause is the time between two writes of unstored messages. Devices that retain every reading then cost at most

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/mqtt/message"
+	message "cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 

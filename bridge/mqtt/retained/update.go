@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/incident"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"

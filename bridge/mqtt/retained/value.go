@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
 )
 
 // value is a retained message as bytes, in the table and in recent:

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/incident"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 )
 
 // Count implements Counter. An expired session is counted only by the gateway that ends it.

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
-	"cistern/gossip/share"
 	"cistern/segstore/table"
 )
 

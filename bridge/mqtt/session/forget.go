@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // ErrUnknownClient is the error of Forget for a client id without a session, a will and an owner.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // keySeparator ends the client id in a session key. Client ids have no zero byte (MQTT 5, section 1.5.4).

@@ -3,8 +3,8 @@ package session
 import (
 	"fmt"
 
-	"cistern/gossip/human"
-	"cistern/gossip/share"
+	"cistern/gossip/base/human"
+	share "cistern/gossip/base/quota"
 	"cistern/segstore/table"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
 

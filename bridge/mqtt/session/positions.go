@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // positionsInterval is the time between writes of positions. After a crash, clients get the records

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 	"cistern/segstore/table"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	share "cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/gossip/share"
 )
 
 // Forever is the Expiry of an MQTT 3 session. It stays until the client ends it, or for Config.Expiry.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
 

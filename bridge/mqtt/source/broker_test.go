@@ -10,11 +10,11 @@ import (
 	"testing"
 	"time"
 
-	"cistern/bridge/certs"
-	"cistern/bridge/certs/certstest"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/client"
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/await"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/await"
 	"cistern/segstore/ingest"
 )
 

@@ -1,7 +1,7 @@
 package source
 
 import (
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/topicmap"
 )

@@ -9,7 +9,7 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 )
 
 // transport is the sending side of a connection: see native.go and paho.go. The receiving side calls connection.handle.

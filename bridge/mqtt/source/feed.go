@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/client"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/pahoconn"
-	"cistern/gossip/incident"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )

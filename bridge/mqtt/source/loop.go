@@ -16,11 +16,11 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
 	"cistern/bridge/mqtt/client"
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
 	"cistern/bridge/mqtt/topicmap"
-	"cistern/gossip/retry"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 )
 
 // Uplink is the MQTT broker to which the site drains its records. They may come back through a source.

@@ -9,9 +9,9 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	"cistern/bridge/certs"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/mosquittotest"
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 )
 
 // slowTiming has long timeouts for slow machines, and short pauses between connections.

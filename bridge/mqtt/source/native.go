@@ -12,7 +12,7 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // lastSubscribeID is the packet id of the last SUBSCRIBE of a call of subscribe.

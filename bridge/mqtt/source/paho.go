@@ -9,7 +9,7 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // paho is the transport to a broker that speaks only MQTT 3.1.1.

@@ -9,7 +9,7 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // NewShared returns a source that reads on the connections of the MQTT uplink, as its client.Subscriber. So a bridge needs one

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/client"
-	"cistern/bridge/mqtt/message"
-	"cistern/gossip/retry"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 )
 
 // Retained returns the site's retained message of a topic, or nil if there is none or it can't be read. isInBacklog

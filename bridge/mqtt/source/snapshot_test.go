@@ -8,8 +8,8 @@ import (
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
-	"cistern/bridge/mqtt/message"
 	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
 )
 
 // With MQTT 3.1.1, only the first retained message of a topic after SUBACK can be skipped, and only if the site has its value.

@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/certs"
-	"cistern/bridge/mqtt/message"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/gossip/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )

@@ -14,7 +14,7 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
-	"cistern/bridge/progress/slowlink"
+	"cistern/bridge/netutil/progress/slowlink"
 	"cistern/segstore/ingest"
 )
 

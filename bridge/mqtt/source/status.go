@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/client"
-	"cistern/gossip/human"
+	"cistern/gossip/base/human"
 )
 
 // Status is the status of a source in `cistern status

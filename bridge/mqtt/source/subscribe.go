@@ -12,7 +12,7 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 const (

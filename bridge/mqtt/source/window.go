@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/retry"
+	"cistern/gossip/base/retry"
 )
 
 // errWindowFull ends a connection if its window is full for too long.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/gossip/incident"
+	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/gossip/await"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"

@@ -1,0 +1,417 @@
+// Package audit keeps the audit log: a [Record] of who did what, and when, for each administrative action and each data export.
+//
+// The records are in the stream metadata.AuditStream, which is replicated and can be drained like any other. But operators act
+// when the site has no majority, when the disk is full, or when the gateway is stopped, and the log must not keep them from
+// repairing that. So each record first becomes a file in the data directory, and [Log.Run] moves it to the stream when it can:
+//
+//	admin request ─▶ Log.Begin ─▶ audit/ID.json ─▶ Log.Run ─▶ stream ─▶ drain
+//	command on a stopped gateway ─▶ Spool ─┘
+//
+// The price: after a crash between the append and the removal of the file, the stream has a record twice, with the same ID.
+//
+// Records have no passwords, hashes, keys, option values, payloads or error texts.
+package audit
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/base/textfile"
+)
+
+// Record is the value of a record in the audit log, as JSON.
+type Record struct {
+	ID      string    `json:"id"`
+	Time    time.Time `json:"time"`
+	Clock   string    `json:"clock,omitempty"` // whether Time is reliable: see status.Gateway
+	Site    string    `json:"site"`
+	Gateway string    `json:"gateway"` // at which it happened
+
+	Who      string `json:"who"`                 // as far as the gateway has verified it, such as "operator anna@pc 2fJx81aQ"
+	SudoUser string `json:"sudo_user,omitempty"` // who has run the command with sudo, as the command claims
+	Via      string `json:"via"`
+	From     string `json:"from,omitempty"` // the client's IP address
+
+	Action  string `json:"action"` // such as "site.evacuate"
+	Details any    `json:"details,omitempty"`
+	Result  string `json:"result"`
+}
+
+// Anonymous is the Who of a client that has not authenticated.
+const Anonymous = "anonymous"
+
+// Values of Record.Via.
+const (
+	ViaSocket   = "socket"
+	ViaSitePort = "site port"
+	ViaHTTP     = "http"
+	ViaKafka    = "kafka"
+	ViaUpstream = "upstream"
+	ViaFiles    = "files"   // a command has worked on the gateway's files, or a file was edited
+	ViaGateway  = "gateway" // the gateway has acted by itself
+)
+
+// Values of Record.Result.
+const (
+	OK       = "ok"
+	Failed   = "failed"
+	Denied   = "denied"   // the client was not allowed to do it
+	Repeated = "repeated" // it had been done before
+	Started  = "started"  // recorded at its start, since it may go on for long
+	Unknown  = "unknown"  // the gateway ended before the action did
+)
+
+// ResultOf returns OK or Failed.
+func ResultOf(err error) string {
+	if err != nil {
+		return Failed
+	}
+	return OK
+}
+
+// Users are the Details of a change of users.
+type Users struct {
+	Set     []string `json:"set,omitempty"` // added, or given a new password
+	Removed []string `json:"removed,omitempty"`
+}
+
+// Dir is the directory in the data directory with the records that are not in the stream yet.
+const Dir = "audit"
+
+const (
+	maxFiles      = 4096 // in Dir; each takes a block of the file system
+	maxInMemory   = 1024 // records that could not be written to Dir
+	scanInterval  = time.Minute
+	retryInterval = time.Second
+	stopWait      = time.Second // for the acknowledgment of a record when the gateway stops, so that it is not appended again
+	flushWait     = 2 * time.Second
+	maxDelay      = 5 * time.Minute // a record that waits for the stream for longer is a Problem
+	repeatWindow  = time.Minute     // see AddOnce
+	maxRepeats    = 256
+)
+
+// Config of a Log.
+type Config struct {
+	Data          string // the data directory
+	Site, Gateway string
+	Clock         func() string // see Record.Clock
+	Logger        *slog.Logger
+
+	// Append adds a record to the stream, and returns when it is acknowledged.
+	Append func(ctx context.Context, value []byte) error
+}
+
+// Log is the audit log of a running gateway. It allows concurrent calls. A nil Log records nothing.
+type Log struct {
+	config Config
+	wake   chan struct{}
+
+	mu           sync.Mutex
+	queue        []queued        // finished records that are not in the stream yet, oldest first
+	moved        chan struct{}   // closed and replaced when the queue gets shorter
+	writeErr     error           // of the last record that is only in memory
+	appendErr    error           // of the last append
+	waitingSince time.Time       // since when the first record of the queue is that
+	lost         int             // records that had no room
+	recent       map[string]bool // see AddOnce
+	spooled      map[string]bool // the IDs of Spool that were queued
+	recentSince  time.Time
+}
+
+// queued is a record that waits for the stream.
+type queued struct {
+	id    string
+	value []byte // nil if it has a file
+}
+
+// Open returns the log of a gateway, with the records that earlier processes have left in Dir.
+func Open(c Config) *Log {
+	l := &Log{config: c, wake: make(chan struct{}, 1), moved: make(chan struct{}), recent: map[string]bool{}, spooled: map[string]bool{}}
+	if err := l.scan(""); err != nil {
+		c.Logger.Error("the audit records of earlier runs can't be read", incident.StateLost.Attr(), "error", err)
+	}
+	return l
+}
+
+// scan queues the records in Dir whose IDs end with suffix.
+func (l *Log) scan(suffix string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	entries, err := os.ReadDir(filepath.Join(l.config.Data, Dir))
+	for _, e := range entries {
+		id, isRecord := strings.CutSuffix(e.Name(), ".json")
+		if !isRecord || !strings.HasSuffix(id, suffix) || l.spooled[id] {
+			continue
+		}
+		if strings.HasSuffix(id, spoolSuffix) {
+			l.spooled[id] = true // also if its file can't be removed, it is queued once
+		}
+		l.push(queued{id: id})
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// push adds a record to the queue. mu is held.
+func (l *Log) push(q queued) {
+	if len(l.queue) == 0 {
+		l.waitingSince = time.Now()
+	}
+	l.queue = append(l.queue, q)
+	retry.Wake(l.wake)
+}
+
+// spoolSuffix ends the IDs of Spool. A running gateway looks only for these: other files may belong to actions under way.
+const spoolSuffix = "-cli"
+
+// Spool writes a record to the data directory of a gateway, which adds it to the stream when it starts, or within a minute
+// if it runs. Spool sets the ID and the Time, and the gateway sets its names. It returns the errors of writing a file.
+func Spool(data string, r Record) error {
+	r.stamp()
+	r.ID += spoolSuffix
+	return write(data, r.ID, r.encode())
+}
+
+// stamp sets Time and ID. IDs sort by time, so that files are moved in their order.
+func (r *Record) stamp() {
+	r.Time = time.Now().UTC()
+	r.ID = fmt.Sprintf("%016x-%s", uint64(r.Time.UnixNano()), strings.ToLower(rand.Text()[:8]))
+}
+
+func (r Record) encode() []byte {
+	value, err := json.Marshal(r)
+	if err != nil { // only the details can cause that
+		r.Details = nil
+		return r.encode()
+	}
+	return value
+}
+
+func pathOf(data, id string) string { return filepath.Join(data, Dir, id+".json") }
+
+func write(data, id string, value []byte) error {
+	if err := atomicfile.MkdirAll(filepath.Join(data, Dir), 0o700); err != nil {
+		return err
+	}
+	return atomicfile.WriteBytes(pathOf(data, id), value)
+}
+
+// Add records a finished action, and returns when the record is durable. It sets ID, Time, Clock, Site and Gateway. If the record
+// can't be written, it stays in memory, and Problem reports that.
+func (l *Log) Add(r Record) {
+	if l != nil {
+		l.complete(&r)
+		l.finish(&r)
+	}
+}
+
+// AddOnce is Add, unless it has added an equal record in the last minute.
+func (l *Log) AddOnce(r Record) {
+	if l == nil {
+		return
+	}
+	key := string(r.encode())
+	l.mu.Lock()
+	if time.Since(l.recentSince) > repeatWindow || len(l.recent) >= maxRepeats {
+		l.recent, l.recentSince = map[string]bool{}, time.Now()
+	}
+	isRepeat := l.recent[key]
+	l.recent[key] = true
+	l.mu.Unlock()
+	if !isRepeat {
+		l.Add(r)
+	}
+}
+
+// pendingKey is the key of a pending in a context.
+type pendingKey struct{}
+
+// pending is the record of an action under way.
+type pending struct {
+	log    *Log
+	record Record
+}
+
+// Begin is for an action that is about to begin. The caller passes the returned context to SetDetails before it changes anything,
+// and calls finish with the Result. If the gateway ends between these two, the Result is Unknown.
+func (l *Log) Begin(ctx context.Context, r Record) (_ context.Context, finish func(result string)) {
+	if l == nil {
+		return ctx, func(string) {}
+	}
+	p := &pending{l, r}
+	l.complete(&p.record)
+	p.record.Result = Unknown
+	return context.WithValue(ctx, pendingKey{}, p), func(result string) {
+		p.record.Result = result
+		l.finish(&p.record)
+	}
+}
+
+// SetDetails sets the Details of the action that ctx belongs to, if any, and makes its record durable. Only the goroutine that has
+// called Begin may call it.
+func SetDetails(ctx context.Context, details any) {
+	if p, ok := ctx.Value(pendingKey{}).(*pending); ok {
+		p.record.Details = details
+		_ = p.log.write(p.record.ID, p.record.encode()) // finish tries again, and reports the error
+	}
+}
+
+func (l *Log) complete(r *Record) {
+	r.stamp()
+	r.Clock, r.Site, r.Gateway = l.config.Clock(), l.config.Site, l.config.Gateway
+}
+
+var errTooMany = fmt.Errorf("%d records wait in the data directory", maxFiles)
+
+func (l *Log) write(id string, value []byte) error {
+	l.mu.Lock()
+	isFull := len(l.queue) >= maxFiles
+	l.mu.Unlock()
+	if isFull {
+		return errTooMany
+	}
+	return write(l.config.Data, id, value)
+}
+
+// finish stores a complete record, and queues it for the stream.
+func (l *Log) finish(r *Record) {
+	value := r.encode()
+	l.config.Logger.Info("audit", "action", r.Action, "who", r.Who, "via", r.Via, "from", r.From, "result", r.Result, "id", r.ID)
+	err := l.write(r.ID, value)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case err == nil:
+		l.push(queued{id: r.ID})
+	case l.inMemory() < maxInMemory:
+		l.push(queued{r.ID, value})
+		l.writeErr = err
+	default:
+		l.lost++
+	}
+}
+
+// inMemory returns the number of queued records without a file. mu is held.
+func (l *Log) inMemory() (n int) {
+	for _, q := range l.queue {
+		if q.value != nil {
+			n++
+		}
+	}
+	return n
+}
+
+// Run moves the records to the stream until ctx ends.
+func (l *Log) Run(ctx context.Context) error {
+	appendCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(stopWait, cancel) })()
+	for ctx.Err() == nil {
+		l.mu.Lock()
+		next := slices.Clone(l.queue[:min(1, len(l.queue))])
+		l.mu.Unlock()
+		if len(next) == 0 {
+			select {
+			case <-l.wake:
+			case <-time.After(retry.UntilNext(scanInterval)):
+				_ = l.scan(spoolSuffix) // a directory that can't be read fails the next write too, and that is reported
+			case <-ctx.Done():
+			}
+			continue
+		}
+		err := l.move(appendCtx, next[0])
+		l.mu.Lock()
+		if l.appendErr = err; err == nil {
+			close(l.moved)
+			l.queue, l.moved, l.waitingSince = l.queue[1:], make(chan struct{}), time.Now()
+		}
+		l.mu.Unlock()
+		if err != nil {
+			_ = retry.Sleep(ctx, retryInterval)
+		}
+	}
+	return nil
+}
+
+// move appends a record to the stream, and removes its file.
+func (l *Log) move(ctx context.Context, q queued) error {
+	path, value := pathOf(l.config.Data, q.id), q.value
+	if value == nil {
+		var r Record
+		text, err := textfile.Read(path, maxRecordBytes)
+		if err = cmp.Or(err, json.Unmarshal(text, &r)); err != nil { // it must not block the records behind it
+			l.config.Logger.Error("an audit record can't be read", incident.StateLost.Attr(), "file", path+".damaged", "error", err)
+			_ = os.Rename(path, path+".damaged") // otherwise the next start reports it again
+			return nil
+		}
+		if value = text; r.Gateway == "" {
+			r.Site, r.Gateway = l.config.Site, l.config.Gateway
+			value = r.encode()
+		}
+	}
+	if err := l.config.Append(ctx, value); err != nil {
+		return err
+	}
+	_ = os.Remove(path) // otherwise the next start appends it again
+	return nil
+}
+
+// maxRecordBytes is more than any record has, and less than a stream takes.
+const maxRecordBytes = 512 << 10
+
+// Flush waits for a moment until all finished records are in the stream, so that a reader gets them.
+func (l *Log) Flush(ctx context.Context) {
+	if l == nil {
+		return
+	}
+	_ = l.scan(spoolSuffix) // as in Run
+	ctx, cancel := context.WithTimeout(ctx, flushWait)
+	defer cancel()
+	for ctx.Err() == nil {
+		l.mu.Lock()
+		isEmpty, moved := len(l.queue) == 0, l.moved
+		l.mu.Unlock()
+		if isEmpty {
+			return
+		}
+		select {
+		case <-moved:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// Problem describes the records that the stream lacks for more than a moment, or returns "".
+func (l *Log) Problem() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch n := l.inMemory(); {
+	case l.lost > 0:
+		return fmt.Sprintf("%s could not be kept since the gateway started: %v", human.Plural(l.lost, "record"), l.writeErr)
+	case n > 0:
+		return fmt.Sprintf("%s only in memory: %v", human.Plural(n, "record"), l.writeErr)
+	case len(l.queue) > 0 && time.Since(l.waitingSince) > maxDelay:
+		return fmt.Sprintf("%s not in the stream yet: %v", human.Plural(len(l.queue), "record"), cmp.Or(l.appendErr, errNoAck))
+	}
+	return ""
+}
+
+var errNoAck = errors.New("the site does not acknowledge them")

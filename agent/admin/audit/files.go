@@ -1,0 +1,65 @@
+package audit
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/textfile"
+)
+
+// checksumsFile is in the data directory, and has the checksums of the watched files as they were last seen, by their paths.
+const checksumsFile = "audit-checksums.json"
+
+// maxWatchedBytes is more than the gateway reads of any watched file.
+const maxWatchedBytes = 8 << 20
+
+// FileWatch records edits of the files that configure a gateway, also those made while it was stopped. It can't know who has made
+// them. It is not safe for concurrent use.
+type FileWatch struct {
+	log       *Log
+	paths     []string
+	watch     *textfile.Watch
+	checksums map[string]string // nil before the first start
+}
+
+// WatchFiles returns a FileWatch for some files.
+func (l *Log) WatchFiles(paths []string) *FileWatch {
+	w := &FileWatch{log: l, paths: paths, watch: textfile.NewWatch(paths...)}
+	if text, err := os.ReadFile(filepath.Join(l.config.Data, checksumsFile)); err == nil {
+		_ = json.Unmarshal(text, &w.checksums) // otherwise it is like the first start
+	}
+	return w
+}
+
+// Poll adds a record if a file has another content than at the last call, or in the last process.
+func (w *FileWatch) Poll() {
+	if changed, _ := w.watch.Changed(); !changed { // the part that needs a missing file reports it
+		return
+	}
+	checksums := map[string]string{}
+	var edited []string
+	for _, path := range w.paths {
+		content, _ := textfile.Read(path, maxWatchedBytes)
+		sum := sha256.Sum256(content)
+		path, _ = filepath.Abs(path)
+		if checksums[path] = hex.EncodeToString(sum[:]); checksums[path] != w.checksums[path] {
+			edited = append(edited, path)
+		}
+	}
+	if maps.Equal(checksums, w.checksums) {
+		return
+	}
+	if w.checksums != nil && len(edited) > 0 {
+		slices.Sort(edited)
+		w.log.Add(Record{Who: "unknown", Via: ViaFiles, Action: "files.edit", Details: map[string][]string{"files": slices.Compact(edited)}, Result: OK})
+	}
+	w.checksums = checksums
+	text, _ := json.Marshal(checksums)                                               // it has only strings
+	_ = atomicfile.WriteBytes(filepath.Join(w.log.config.Data, checksumsFile), text) // otherwise the next start records the edit again
+}

@@ -1,0 +1,44 @@
+package bundle
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	owner "cistern/agent/host/privdrop"
+)
+
+// journalLines is the number of lines that Journal writes.
+const journalLines = "5000"
+
+// Journal writes the latest lines that systemd has of the service cistern, also of earlier runs.
+func Journal(ctx context.Context, w io.Writer) error {
+	c := exec.CommandContext(ctx, "journalctl", "--unit", "cistern", "--lines", journalLines, "--no-pager", "--output", "short-iso", "--quiet")
+	text, err := owner.AsRoot(c.Output)
+	if len(text) == 0 && ctx.Err() == nil {
+		return errors.New("systemd has no log of a service named cistern that this user may read; otherwise the log is where the standard error of `cistern run` goes")
+	}
+	_, writeErr := w.Write(text)
+	return errors.Join(err, writeErr)
+}
+
+// Files lists the files in a folder, without their content.
+func Files(w io.Writer, dir string) error {
+	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			fmt.Fprintln(w, err)
+			return nil
+		}
+		info, err := d.Info()
+		if err != nil { // it was deleted meanwhile
+			return nil
+		}
+		_, err = fmt.Fprintf(w, "%s %12d %s %s\n", info.Mode(), info.Size(), info.ModTime().UTC().Format(time.RFC3339), path)
+		return err
+	})
+}

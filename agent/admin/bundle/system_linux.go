@@ -1,0 +1,53 @@
+package bundle
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"cistern/gossip/base/human"
+)
+
+// System writes the state of the computer: its time, kernel, memory and load, and the free space of the data folder.
+func System(w io.Writer, data string) error {
+	fmt.Fprintf(w, "time: %s\n", time.Now().Format(time.RFC3339))
+	var disk unix.Statfs_t
+	if err := unix.Statfs(data, &disk); err == nil {
+		block := int64(disk.Bsize)
+		fmt.Fprintf(w, "%s: %s free of %s\n", data, human.Bytes(int64(disk.Bavail)*block), human.Bytes(int64(disk.Blocks)*block))
+	}
+	var errs []error
+	for _, file := range []string{"/proc/version", "/proc/uptime", "/proc/loadavg", "/proc/meminfo"} {
+		text, err := os.ReadFile(file)
+		errs = append(errs, err)
+		fmt.Fprintf(w, "\n%s\n%s", file, text)
+	}
+	return errors.Join(errs...)
+}
+
+// aboutHardware finds the lines of the kernel's log about cards, disks, file systems, power, temperature and memory.
+var aboutHardware = regexp.MustCompile(`(?im)^.*(?:\bmmc|\bnvme|\bsd[a-z]\b|I/O error|ext4|f2fs|voltage|thermal|out of memory|oom-kill).*\n`)
+
+// Kernel writes the lines of the kernel's log about the hardware.
+func Kernel(w io.Writer) error {
+	size, err := unix.Klogctl(unix.SYSLOG_ACTION_SIZE_BUFFER, nil)
+	if err != nil {
+		return fmt.Errorf("the kernel's log can't be read: %w; `sudo dmesg` shows it", err)
+	}
+	text := make([]byte, size)
+	n, err := unix.Klogctl(unix.SYSLOG_ACTION_READ_ALL, text)
+	if err != nil {
+		return fmt.Errorf("the kernel's log can't be read: %w; `sudo dmesg` shows it", err)
+	}
+	for _, line := range aboutHardware.FindAll(text[:n], -1) {
+		if _, err := w.Write(line); err != nil {
+			return err
+		}
+	}
+	return nil
+}

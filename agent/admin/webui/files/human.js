@@ -1,0 +1,55 @@
+// Numbers and times for people, formatted as the commands do. The Go package gossip/base/human is the
+// original; a test compares the two.
+
+// count separates thousands: 1,234,567.
+export function count(n) {
+  return String(Math.trunc(n)).replace(/\B(?=(\d{3})+$)/g, ',')
+}
+
+// plural returns a number of things: 1 record, 2 batches, 3,600 records.
+export function plural(n, noun) {
+  if (n === 1) return `1 ${noun}`
+  return `${count(n)} ${noun}${noun.endsWith('ch') ? 'es' : 's'}`
+}
+
+// bytes returns a size in powers of 1024, rounded up like `df -h`: 155B, 4.0K, 1.5M, 70G.
+export function bytes(n) {
+  const units = 'BKMGTPE'
+  let unit = 0
+  for (; n >= 1024; unit++) n /= 1024
+  if (unit === 0) return `${Math.trunc(n)}B`
+  const tenths = Math.ceil(n * 10)
+  if (tenths < 100) return (tenths / 10).toFixed(1) + units[unit]
+  n = Math.ceil(n)
+  return n === 1024 ? `1.0${units[unit + 1]}` : n + units[unit]
+}
+
+// seconds returns a duration in its two largest units: 45s, 3m, 2h5m, 3d4h. It is "-" if s is negative.
+export function seconds(s) {
+  if (s < 0) return '-'
+  const minutes = Math.floor(s / 60), hours = Math.floor(s / 3600)
+  if (s < 60) return `${Math.floor(s)}s`
+  if (minutes < 60) return `${minutes}m`
+  if (hours < 24) return `${hours}h${minutes % 60}m`
+  return `${Math.floor(hours / 24)}d${hours % 24}h`
+}
+
+// version returns a version without its commit: 0.9.0+12 for "0.9.0+12.g2ad84d3 (2ad84d37d1c0)".
+export function version(text) {
+  return text.split(/[ -]|\.g/)[0]
+}
+
+// since returns the time that has passed since an RFC 3339 time, or "" without one.
+export function since(time) {
+  return time ? seconds(Math.max(0, (Date.now() - Date.parse(time)) / 1000)) : ''
+}
+
+// clock returns the time of a Date or of milliseconds since 1970: 14:07:09, or 14:07.
+export function clock(time, withSeconds = true) {
+  return new Date(time).toTimeString().slice(0, withSeconds ? 8 : 5)
+}
+
+// rate returns a number a second: 0, 3.5, 1,200.
+export function rate(perSecond) {
+  return perSecond > 0 && perSecond < 10 ? perSecond.toFixed(1) : count(Math.round(perSecond))
+}

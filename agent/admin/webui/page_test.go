@@ -1,0 +1,99 @@
+package webui
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"cistern/agent/fleet"
+)
+
+// bytesMax is the limit for the whole page.
+const bytesMax = 150_000
+
+func TestPageIsSmall(t *testing.T) {
+	size := int64(0)
+	if err := fs.WalkDir(files, ".", func(_ string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		info, err := d.Info()
+		if err == nil {
+			size += info.Size()
+		}
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if size > bytesMax {
+		t.Errorf("the page has %d bytes, at most %d are allowed", size, bytesMax)
+	}
+}
+
+type source struct{ err error }
+
+func (s source) View(context.Context, string) (fleet.View, error) {
+	return fleet.View{Site: strings.Repeat("plant ", 1000)}, s.err
+}
+
+func (s source) History(_ context.Context, site string) (fleet.History, error) {
+	return fleet.History{Times: []int64{int64(len(site))}}, s.err
+}
+
+func get(t *testing.T, s Source, path string, header ...string) *httptest.ResponseRecorder {
+	t.Helper()
+	r, w := httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil), httptest.NewRecorder()
+	for i := 0; i < len(header); i += 2 {
+		r.Header.Set(header[i], header[i+1])
+	}
+	Handler(s).ServeHTTP(w, r)
+	return w
+}
+
+func TestBrowserKeepsFiles(t *testing.T) {
+	first := get(t, source{}, "/page.js")
+	if first.Code != 200 || !strings.Contains(first.Header().Get("Content-Type"), "javascript") {
+		t.Fatalf("got %d, %v; want a script", first.Code, first.Header())
+	}
+	if again := get(t, source{}, "/page.js", "If-None-Match", first.Header().Get("ETag")); again.Code != http.StatusNotModified {
+		t.Errorf("with the ETag of the same file: got %d, want 304", again.Code)
+	}
+	if other := get(t, source{}, "/page.js", "If-None-Match", `W/"other"`); other.Code != 200 {
+		t.Errorf("with another ETag: got %d, want 200", other.Code)
+	}
+}
+
+func TestAnswers(t *testing.T) {
+	for path, test := range map[string]struct {
+		err  error
+		code int
+		body string
+	}{
+		"/":                       {nil, 200, "<!doctype html>"},
+		"/nothing":                {nil, 404, ""},
+		"/fleet":                  {nil, 200, `"site":"plant `},
+		"/fleet?":                 {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
+		"/fleet/history?site=abc": {nil, 200, `"times":[3]`},
+		"/fleet/history":          {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
+	} {
+		w := get(t, source{test.err}, path)
+		if w.Code != test.code || !strings.Contains(w.Body.String(), test.body) {
+			t.Errorf("%s: got %d %.200s, want %d %s", path, w.Code, w.Body, test.code, test.body)
+		}
+		for name, want := range map[string]string{"Content-Security-Policy": "default-src 'none'", "X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer"} {
+			if got := w.Header().Get(name); !strings.HasPrefix(got, want) {
+				t.Errorf("%s: %s is %q, want %s", path, name, got, want)
+			}
+		}
+	}
+}
+
+func TestLargeAnswersAreCompressed(t *testing.T) {
+	if w := get(t, source{}, "/fleet", "Accept-Encoding", "gzip, zstd"); w.Header().Get("Content-Encoding") != "gzip" || w.Body.Len() > 1000 {
+		t.Errorf("got %v and %d bytes, want gzip", w.Header(), w.Body.Len())
+	}
+}

@@ -1,8 +1,0 @@
-//go:build !windows
-
-package main
-
-import "os"
-
-// enableEscapes reports whether a terminal interprets escape sequences. Only Windows has to turn them on.
-func enableEscapes(*os.File) bool { return true }

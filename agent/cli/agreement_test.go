@@ -1,0 +1,296 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"cistern/agent/status"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
+	"cistern/gossip/transport/sitekey"
+)
+
+const agreementConfig = `
+[gateway]
+name = "%s"
+site = "plant-7"
+[status]
+http = "%s"
+[site]
+key_file = "%s"
+gossip = "127.0.0.1:%d"
+listen = "%s"
+join = ["127.0.0.1:%d"]
+bootstrap_expect = 3
+[uplink.kafka]
+brokers = ["127.0.0.1:1"]
+[[mqtt.listener]]
+address = "127.0.0.1:0"
+[[mqtt.route]]
+filter = "one/#"
+stream = "one"
+[[stream]]
+name = "mqtt"
+partitions = 2
+[[stream]]
+name = "one"
+partitions = 3
+replicas = 1
+`
+
+// agreeingRecords is the number of records that the devices publish.
+const agreeingRecords = 27
+
+// agreeing is a site of three gateways, each with a web page and a device.
+type agreeing struct {
+	*testing.T
+	gateways []*script
+	pages    []string // addresses
+}
+
+func startAgreeing(t *testing.T) *agreeing {
+	a := &agreeing{T: t}
+	gossip, keyFile := porttest.Number(t), filepath.Join(t.TempDir(), "site.key")
+	key, err := sitekey.Generate()
+	if err == nil {
+		err = key.Save(keyFile)
+	}
+	await.NoError(t, err)
+	for i := range 3 {
+		s, own := newScript(t), gossip
+		if i > 0 {
+			own = porttest.Number(t)
+		}
+		page := porttest.Reserve(t)
+		s.write("c.toml", fmt.Sprintf(agreementConfig, fmt.Sprint("g", i), page, keyFile, own, porttest.Reserve(t), gossip))
+		a.gateways, a.pages = append(a.gateways, s), append(a.pages, page)
+	}
+	var starting sync.WaitGroup
+	for _, s := range a.gateways {
+		starting.Go(func() {
+			if err := s.start([]string{"--config", "c.toml"}); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	starting.Wait()
+	if t.Failed() {
+		t.FailNow()
+	}
+	return a
+}
+
+// command returns the JSON that a command prints at a gateway.
+func (a *agreeing) command(i int, line string, args ...any) (v any) {
+	a.Helper()
+	s := a.gateways[i]
+	if err := s.cistern(succeeds, append(strings.Fields(fmt.Sprintf(line, args...)), "--json")); err != nil {
+		a.Fatal(err, s.stderr)
+	}
+	return a.decode(s.stdout)
+}
+
+// page returns the JSON that the web page of a gateway gets.
+func (a *agreeing) page(i int, path string, args ...any) any {
+	a.Helper()
+	r, err := http.Get("http://" + a.pages[i] + fmt.Sprintf(path, args...))
+	await.NoError(a, err)
+	defer r.Body.Close()
+	b, err := io.ReadAll(r.Body)
+	if err != nil || r.StatusCode != http.StatusOK {
+		a.Fatalf("%s: %s %s %v", path, r.Status, b, err)
+	}
+	return a.decode(string(b))
+}
+
+func (a *agreeing) decode(text string) (v any) {
+	a.Helper()
+	if err := json.Unmarshal([]byte(text), &v); err != nil {
+		a.Fatal(err, text)
+	}
+	return withoutTimes(v)
+}
+
+// withoutTimes removes the fields that change by themselves.
+func withoutTimes(v any) any {
+	switch v := v.(type) {
+	case map[string]any:
+		maps.DeleteFunc(v, func(key string, _ any) bool {
+			return strings.Contains(key, "second") || slices.Contains([]string{"process", "storage", "board", "seen", "since", "time", "rate", "report"}, key)
+		})
+		for key := range v {
+			v[key] = withoutTimes(v[key])
+		}
+	case []any:
+		for i := range v {
+			v[i] = withoutTimes(v[i])
+		}
+	}
+	return v
+}
+
+// TestCommandsAndPageAgree: at each gateway of a site, the commands and the web page say the same about each gateway.
+func TestCommandsAndPageAgree(t *testing.T) {
+	t.Parallel()
+	a := startAgreeing(t)
+	for i, s := range a.gateways {
+		device, err := s.device()
+		await.NoError(t, err)
+		defer device.Disconnect(0)
+		for n := range agreeingRecords / len(a.gateways) {
+			await.NoError(t, awaitAnswer(device.Publish(fmt.Sprintf("one/%d/%d", i, n), 1, false, "x")))
+		}
+	}
+	want := fmt.Sprint([]int{agreeingRecords, agreeingRecords, agreeingRecords})
+	if !await.Until(func() bool { return a.fleetBacklogs() == want }) {
+		t.Errorf("backlogs of the site on the pages: got %s, want %s", a.fleetBacklogs(), want)
+	}
+	for i := range a.gateways {
+		other, name := (i+1)%3, fmt.Sprint("g", i)
+		var wrong string
+		if !await.Until(func() bool { wrong = a.compare(i, other, name); return wrong == "" }) {
+			t.Error(wrong)
+		}
+		s := a.gateways[i]
+		if err := s.cistern(succeeds, strings.Fields("tail one/# --from beginning --follow=false --json")); err != nil {
+			t.Fatal(err, s.stderr)
+		}
+		if n := strings.Count(s.stdout, "\n"); n != agreeingRecords {
+			t.Errorf("tail at %s: got %d records, want those of all partitions: %d", name, n, agreeingRecords)
+		}
+	}
+	a.pauseAndKill()
+}
+
+// pauseAndKill pauses the drain at one gateway, and kills another one. Both living gateways show that, with all commands and
+// on their pages.
+func (a *agreeing) pauseAndKill() {
+	a.Helper()
+	await.NoError(a, a.gateways[0].cistern(succeeds, []string{"drain", "pause"}))
+	for i := range a.gateways {
+		await.True(a.T, func() bool {
+			all := a.command(i, "drain").(map[string]any)["partitions"].([]any)
+			return !slices.ContainsFunc(all, func(p any) bool { return p.(map[string]any)["paused"] != true })
+		}, "g%d to show that all partitions are paused", i)
+	}
+	await.NoError(a, a.gateways[2].end(os.Kill))
+	for i := range 2 {
+		for view, dead := range map[string]func() []string{
+			"cistern status":         func() []string { return deadGateways(a.command(i, "status").(map[string]any)["health"]) },
+			"/health":                func() []string { return deadGateways(a.page(i, "/health").(map[string]any)["warnings"]) },
+			"the problems of /fleet": func() []string { return deadGateways(a.page(i, "/fleet").(map[string]any)["problems"]) },
+		} {
+			await.True(a.T, func() bool { return slices.Equal(dead(), []string{"g2"}) }, "g2 to be dead once in %s of g%d", view, i)
+		}
+	}
+}
+
+// deadGateways returns the gateways that are dead by these warnings or problems.
+func deadGateways(warnings any) (gateways []string) {
+	for _, w := range warnings.([]any) {
+		w := w.(map[string]any)
+		if w["code"] != string(status.GatewayDead) {
+			continue
+		}
+		if detail, isWarning := w["detail"].(string); isWarning {
+			gateways = append(gateways, detail)
+		}
+		affected, _ := w["gateways"].([]any)
+		for _, g := range affected {
+			gateways = append(gateways, g.(map[string]any)["name"].(string))
+		}
+	}
+	return gateways
+}
+
+// fleetBacklogs returns the backlog of the site on each page. If the gateways' drains together have another one, it is an error.
+func (a *agreeing) fleetBacklogs() string {
+	a.Helper()
+	var shown []string
+	left := 0.0
+	for i := range a.gateways {
+		site := a.page(i, "/fleet").(map[string]any)["sites"].([]any)[0].(map[string]any)
+		shown = append(shown, fmt.Sprint(site["backlog"].(map[string]any)["records"]))
+		left += a.command(i, "drain").(map[string]any)["records_left"].(float64)
+	}
+	if left != agreeingRecords {
+		return fmt.Sprintf("%v, and %v in cistern drain", shown, left)
+	}
+	return fmt.Sprint(shown)
+}
+
+// compare returns a difference between two views of gateway i, or "". Gateway other is asked, too.
+func (a *agreeing) compare(i, other int, name string) string {
+	a.Helper()
+	status := a.page(i, "/status")
+	devices, siteDevices := a.page(i, "/devices"), a.page(other, "/devices?site=true")
+	if n, all := len(devices.(map[string]any)["devices"].([]any)), len(siteDevices.(map[string]any)["devices"].([]any)); n != 1 || all != 3 {
+		return fmt.Sprintf("%s has %d devices and its site %d, want 1 and 3", name, n, all)
+	}
+	view := a.page(i, "/fleet").(map[string]any)
+	ofSite := maps.Clone(status.(map[string]any)) // the command adds the view of the site
+	ofSite["summary"], ofSite["problems"], ofSite["gateways"] = view["summary"], view["problems"], view["gateways"]
+	var partitions, drained []any
+	for _, stream := range status.(map[string]any)["streams"].([]any) {
+		for _, p := range stream.(map[string]any)["partitions"].([]any) {
+			one := maps.Clone(p.(map[string]any))
+			one["stream"] = stream.(map[string]any)["name"]
+			partitions = append(partitions, one)
+			if stream.(map[string]any)["site_only"] == nil {
+				drained = append(drained, one)
+			}
+		}
+	}
+	drain := a.command(i, "drain").(map[string]any)["partitions"].([]any)
+	for k := range min(len(drain), len(drained)) { // a drain has more fields, and state has the value of the page's drain
+		p, onPage := drain[k].(map[string]any), maps.Clone(drained[k].(map[string]any))
+		onPage["state"] = onPage["drain"]
+		maps.DeleteFunc(onPage, func(_ string, v any) bool { return v == nil })
+		maps.DeleteFunc(p, func(key string, _ any) bool { return onPage[key] == nil })
+		drained[k] = onPage
+	}
+	for view, values := range map[string][2]any{
+		"cistern status":          {a.command(i, "status"), ofSite},
+		"cistern status --of":     {a.command(other, "status --of %s", name), ofSite},
+		"/status?gateway=":        {a.page(other, "/status?gateway=%s", name), status},
+		"cistern devices":         {a.command(i, "devices"), siteDevices},
+		"cistern devices --of":    {a.command(other, "devices --of %s", name), devices},
+		"/devices?gateway=":       {a.page(other, "/devices?gateway=%s", name), devices},
+		"cistern partitions":      {a.command(i, "partitions"), partitions},
+		"cistern partitions --of": {a.command(other, "partitions --of %s", name), partitions},
+		"cistern drain":           {drain, drained},
+		"cistern site":            {a.command(i, "site"), status.(map[string]any)["site"]},
+	} {
+		if d := difference("", values[0], values[1]); d != "" {
+			return fmt.Sprintf("%s and the page of %s: %s", view, name, d)
+		}
+	}
+	return ""
+}
+
+// difference returns the first difference between two JSON values, or "".
+func difference(path string, a, b any) string {
+	x, isMap := a.(map[string]any)
+	y, isSame := b.(map[string]any)
+	if isMap && isSame {
+		for _, key := range slices.Sorted(maps.Keys(x)) {
+			if d := difference(path+"."+key, x[key], y[key]); d != "" {
+				return d
+			}
+		}
+	}
+	if reflect.DeepEqual(a, b) {
+		return ""
+	}
+	return fmt.Sprintf("%s is %v and %v", path, a, b)
+}

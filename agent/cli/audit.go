@@ -1,0 +1,102 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/admin/audit"
+	owner "cistern/agent/host/privdrop"
+	"cistern/agent/status"
+	"cistern/gossip/metadata"
+)
+
+const auditHelp = `Audit prints the audit log of the site: who has changed something or exported
+data, when, and with what result. The oldest record comes first.
+
+    $ cistern audit
+    $ cistern audit --json --follow
+
+The log is the stream cistern.audit. It is kept for a year, up to 16 MiB. To
+drain it upstream as well:
+
+    $ cistern config set stream.cistern.audit.drain=true
+`
+
+func newAudit() *cobra.Command {
+	var asJSON bool
+	q := status.TailQuery{Filter: "#", Stream: metadata.AuditStream, Beginning: true}
+	c := gatewayCommand(&cobra.Command{
+		Use:   "audit",
+		Short: "print who has changed something or exported data",
+		Long:  auditHelp,
+		Args:  arguments(0, 0, "no arguments"),
+	}, func(c *cobra.Command, client *status.Client, _ []string) error {
+		out, lastOf := c.OutOrStdout(), map[string]string{} // the last ID of each gateway: a crash may repeat its last record
+		err := client.Tail(c.Context(), q, func(tailed *status.TailRecord) error {
+			var r audit.Record
+			if tailed.Value == nil || json.Unmarshal([]byte(*tailed.Value), &r) != nil {
+				return writeLine(c.ErrOrStderr(), "The record at offset %d can't be read.", tailed.Offset)
+			}
+			if lastOf[r.Gateway] == r.ID {
+				return nil
+			}
+			if lastOf[r.Gateway] = r.ID; asJSON {
+				return json.NewEncoder(out).Encode(r)
+			}
+			return showAuditRecord(out, &r)
+		})
+		if c.Context().Err() != nil {
+			return nil // Ctrl-C is the usual end of --follow
+		}
+		return err
+	})
+	c.Flags().BoolVar(&q.Follow, "follow", false, "wait for more records at the end")
+	takeBool(c, "json", &asJSON)
+	return c
+}
+
+// showAuditRecord prints a record on one line.
+func showAuditRecord(w io.Writer, r *audit.Record) error {
+	who := r.Who
+	if r.SudoUser != "" {
+		who += " (sudo by " + r.SudoUser + ")"
+	}
+	if r.From != "" {
+		who += " from " + r.From
+	}
+	line := fmt.Sprintf("%s  %s  %s  %s  %s", r.Time.Local().Format("2006-01-02 15:04:05"), r.Gateway, who, r.Action, r.Result)
+	if r.Details != nil {
+		details, _ := json.Marshal(r.Details) // it was JSON before
+		line += "  " + string(details)
+	}
+	_, err := fmt.Fprintln(w, printable(line))
+	return err
+}
+
+// auditOffline records an action on the data directory of a gateway, which the command is about to carry out without that
+// gateway. Root has to have the permissions of the gateway's user. A failure is only a warning: the
+// directory may be on a disk that can only be read any more.
+func auditOffline(c *cobra.Command, data, action string, details any) {
+	r := audit.Record{Who: "unix user " + owner.Name(os.Getuid()), SudoUser: os.Getenv("SUDO_USER"), Via: audit.ViaFiles,
+		Action: action, Details: details, Result: audit.Started}
+	if err := audit.Spool(data, r); err != nil {
+		writeLine(c.ErrOrStderr(), "Warning: this is not in the gateway's audit log: %s", err)
+	}
+}
+
+// auditDump records that a dump prints the records in a data directory, or in one of its files. Other files belong to no gateway.
+func auditDump(c *cobra.Command, path string) {
+	dir, _ := filepath.Abs(path)
+	for range 4 { // no file of the journal is deeper
+		if _, err := os.Stat(filepath.Join(dir, "lock")); err == nil {
+			auditOffline(c, dir, "dump", map[string]string{"path": path})
+			return
+		}
+		dir = filepath.Dir(dir)
+	}
+}

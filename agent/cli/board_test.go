@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/firmware/board"
+)
+
+func TestBoardLines(t *testing.T) {
+	disk := board.Disk{Device: "mmcblk0", Kind: board.EMMC, Name: "BJTD4R", Bytes: 32 << 30, CID: "15", LifeA: 20, LifeB: 10, BytesWritten: 1 << 30}
+	counted := disk
+	counted.WrittenTotal, counted.Recent = 9<<30, &board.Written{Seconds: 25 * 3600, Bytes: 5 << 30, Journal: 4 << 30}
+	protected := board.Disk{Device: "sda", Kind: board.Other, WriteProtected: true}
+	boardWith := func(device string, disks ...board.Disk) *status.Board {
+		return &status.Board{Report: board.Report{Disks: disks}, DataOn: device}
+	}
+	all := boardWith("mmcblk0", protected, disk)
+	all.Model, all.Temperatures, all.Supply = "Raspberry Pi CM4", []board.Temperature{{Celsius: 48.2}, {Celsius: 51}}, &board.Supply{UnderVoltage: true}
+	all.PowerFail = &status.PowerFail{At: time.Now().Add(-3 * time.Hour), Clean: true, CleanSeconds: 0.031}
+	for name, test := range map[string]struct {
+		b    *status.Board
+		want string
+	}{
+		"no report yet":       {nil, ""},
+		"data disk not known": {boardWith("", disk), ""},
+		"every value": {all, "board    Raspberry Pi CM4, 51 °C, under-voltage, power failed 3h0m ago, clean stop after 31 ms\n" +
+			"card     mmcblk0 eMMC BJTD4R, 32G, 1.0G written since boot, up to 20 % of its life used\n"},
+		"writes of the last day": {boardWith("mmcblk0", counted), "card     mmcblk0 eMMC BJTD4R, 32G, 9.0G written since this gateway first used it, 5.0G in the last 1d1h of uptime (4.0G by the journal), up to 20 % of its life used\n"},
+		"no clean stop":          {&status.Board{PowerFail: &status.PowerFail{At: time.Now().Add(-90 * time.Second)}}, "board    power failed 1m ago, no clean stop in time\n"},
+		"write-protected disk":   {boardWith("sda", protected), "card     sda, 0B, write-protected, 0B written since boot\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var lines pairs
+			boardLines(&lines, test.b)
+			var b strings.Builder
+			lines.write(&b, colors{})
+			if got := wrappedLine.ReplaceAllString(b.String(), " "); got != test.want {
+				t.Errorf("\n got %q\nwant %q", got, test.want)
+			}
+		})
+	}
+}
+
+func TestHardwareOutput(t *testing.T) {
+	h := hardware{
+		Report: &board.Report{Model: "Raspberry Pi CM4", Disks: []board.Disk{{Device: "mmcblk0", Kind: board.SD, Bytes: 1 << 30}}},
+		LEDs:   []board.NamedLED{{Name: "ACT", Trigger: "mmc0"}, {Name: "PWR"}}, Chips: []board.Chip{{Device: "gpiochip0", Label: "pinctrl-bcm2711", Lines: 58}},
+		Problem: "open /dev/gpiochip1: permission denied",
+	}
+	var b strings.Builder
+	showHardware(&b, colors{}, &h)
+	if want := `board    Raspberry Pi CM4
+card     mmcblk0 SD, 1.0G, 0B written since boot
+led      ACT, driven by mmc0
+led      PWR, driven by -
+gpio     gpiochip0: pinctrl-bcm2711, 58 lines
+gpio     open /dev/gpiochip1: permission denied
+`; b.String() != want {
+		t.Errorf("got\n%swant\n%s", b.String(), want)
+	}
+}

@@ -1,0 +1,229 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent"
+	"cistern/agent/admin/bundle"
+	"cistern/agent/config"
+	owner "cistern/agent/host/privdrop"
+	"cistern/agent/status"
+	"cistern/segstore"
+)
+
+const bundleHelp = `Bundle writes one file for a support request: the state of the gateway and of
+the others of its site, its configuration, its log, and the kernel's messages
+about the card. If the gateway does not run, it also checks all records.
+
+    $ cistern bundle
+    $ cistern bundle --gateway 10.0.0.11 --key-file site.key
+
+The file has no passwords, keys or messages. To look into it:
+
+    $ tar xzf cistern-gateway-1-20261221-071500.tar.gz
+
+Run the command as the gateway's user or with sudo. Without these rights some
+parts are missing, and the list names them.
+`
+
+// Timeouts of the parts of a bundle.
+const (
+	bundlePartTimeout  = 20 * time.Second
+	bundleCheckTimeout = 3 * time.Minute // all records of a full card can take longer
+)
+
+func newBundle() *cobra.Command {
+	var gateway gatewayFlags
+	out := ""
+	c := &cobra.Command{
+		Use:   "bundle",
+		Short: "write one file for a support request",
+		Long:  bundleHelp,
+		Args:  arguments(0, 0, "no arguments"),
+		RunE: func(c *cobra.Command, _ []string) error {
+			name, parts, err := bundleParts(c, &gateway)
+			if err != nil {
+				return err
+			}
+			folder := "cistern-" + fileName(name) + "-" + time.Now().UTC().Format("20060102-150405")
+			path := cmp.Or(out, folder+".tar.gz")
+			// O_EXCL follows no link.
+			file, err := owner.AsRoot(func() (*os.File, error) { return os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600) })
+			if errors.Is(err, fs.ErrPermission) {
+				return withHint(err, "name a file in a folder of yours with --out")
+			}
+			if err != nil {
+				return err
+			}
+			results, err := bundle.Write(c.Context(), file, folder, parts)
+			if err = errors.Join(err, file.Close()); err != nil {
+				_ = rootFS{}.Remove(path)
+				return err
+			}
+			return showBundle(c, path, results)
+		},
+	}
+	gateway.addClientFlags(c)
+	c.Flags().StringVar(&out, "out", "", "the `FILE` to write")
+	return c
+}
+
+// showBundle lists the parts of a bundle.
+func showBundle(c *cobra.Command, path string, results []bundle.Result) error {
+	var b strings.Builder
+	var list pairs
+	for _, r := range results {
+		list.add(r.Name, r.Text)
+	}
+	list.write(&b, newColors(c.OutOrStdout()))
+	return printf(c, "%s\nIt has no passwords, keys or messages. You can look into it before you send it:\n%s\n", &b, path)
+}
+
+// fileName returns a name without the characters that a file's name can't have.
+func fileName(name string) string {
+	return strings.Map(func(r rune) rune {
+		if strings.ContainsRune(`/\: `, r) || r < ' ' {
+			return '_'
+		}
+		return r
+	}, name)
+}
+
+// bundleParts returns the name of the gateway and the parts of its bundle.
+func bundleParts(c *cobra.Command, gateway *gatewayFlags) (name string, parts []bundle.Part, err error) {
+	client, err := gateway.client()
+	var d *status.Document
+	if err == nil {
+		d, err = client.Status(c.Context())
+	}
+	if err == nil {
+		parts = runningParts(client, d)
+		name = d.Gateway.Name
+	}
+	if gateway.remote != (remote{}) {
+		return name, parts, err
+	}
+	_, missing := os.Stat(config.Default().Gateway.Data)
+	if *gateway == (gatewayFlags{}) && errors.Is(err, status.ErrNotRunning) && errors.Is(missing, fs.ErrNotExist) {
+		return "", nil, &exitError{errors.New("there is no gateway on this machine"),
+			"name one with --gateway HOST and --key-file FILE, or the data folder of a stopped one with --data", exitNotRunning}
+	}
+	if err != nil {
+		name, parts = stoppedParts(gateway, err, showProgress(c.ErrOrStderr()))
+	}
+	if client != nil && err != nil && !errors.Is(err, status.ErrNotRunning) { // it may hang
+		parts = append(parts, logPart(client), goroutinesPart(client))
+	}
+	return name, append(parts, bundle.Part{Name: "journal.txt", Content: "log of the service, also of earlier runs", Timeout: bundlePartTimeout, Get: bundle.Journal}), nil
+}
+
+// commonParts are the parts that agent.BundleParts makes.
+var commonParts = []struct{ name, content string }{
+	{"config.txt", "settings that differ from the defaults"},
+	{"system.txt", "versions, clock, memory, free space"},
+	{"kernel.txt", "the kernel's messages about the hardware"},
+	{"files.txt", "names and sizes of the files in the data folder"},
+}
+
+// servedPart returns a part that the gateway serves at a path.
+func servedPart(client *status.Client, path, name, content string) bundle.Part {
+	return bundle.Part{Name: name, Content: content, Timeout: bundlePartTimeout, Get: func(ctx context.Context, w io.Writer) error {
+		return client.Copy(ctx, path, w)
+	}}
+}
+
+func logPart(client *status.Client) bundle.Part {
+	return servedPart(client, "/bundle/log.txt", "log.txt", "latest lines of the log since the start")
+}
+
+func goroutinesPart(client *status.Client) bundle.Part {
+	return servedPart(client, "/debug/pprof/goroutine?debug=1", "goroutines.txt", "goroutines")
+}
+
+// runningParts returns the parts that a running gateway makes.
+func runningParts(client *status.Client, d *status.Document) (parts []bundle.Part) {
+	add := func(name, content string, get func(context.Context, io.Writer) error) {
+		parts = append(parts, bundle.Part{Name: name, Content: content, Timeout: bundlePartTimeout, Get: get})
+	}
+	add("status.json", "state of the gateway", func(_ context.Context, w io.Writer) error { return writeJSON(w, d) })
+	for _, p := range commonParts {
+		parts = append(parts, servedPart(client, "/bundle/"+p.name, p.name, p.content))
+	}
+	parts = append(parts, servedPart(client, "/metrics", "metrics.txt", "metrics"), logPart(client), goroutinesPart(client))
+	if d.Site == nil {
+		return parts
+	}
+	for _, m := range d.Site.Members {
+		if m.Name == d.Gateway.Name {
+			continue
+		}
+		add("status-"+fileName(m.Name)+".json", "state of "+m.Name, func(ctx context.Context, w io.Writer) error {
+			if m.State != status.MemberAlive {
+				return fmt.Errorf("%s is %s", m.Name, m.State)
+			}
+			other, err := client.Of(m.Name).Status(ctx)
+			if err != nil {
+				return err
+			}
+			return writeJSON(w, other)
+		})
+	}
+	return parts
+}
+
+// stoppedParts returns the name of a gateway that does not answer, and the parts that can be made without it. reason is
+// the error of the attempt to get its status.
+func stoppedParts(gateway *gatewayFlags, reason error, progress func(percent int)) (name string, parts []bundle.Part) {
+	add := func(name, content string, timeout time.Duration, get func(w io.Writer) error) {
+		parts = append(parts, bundle.Part{Name: name, Content: content, Timeout: timeout, Get: func(_ context.Context, w io.Writer) error { return get(w) }})
+	}
+	c, configErr := gateway.loadEffective()
+	c.Gateway.Data = cmp.Or(gateway.data, c.Gateway.Data)
+	if errors.As(configErr, new(dataError)) {
+		c.Gateway.Data = os.DevNull // the parts that need the directory fail
+	}
+	name = agent.Name(&c.Gateway)
+	if errors.Is(reason, context.DeadlineExceeded) {
+		reason = errors.New("the gateway runs, but does not answer")
+	}
+	add("status.json", "state of the gateway", bundlePartTimeout, func(io.Writer) error { return reason })
+	common := agent.BundleParts(&c, fullVersion())
+	common["kernel.txt"] = func(w io.Writer) error { return asRoot(func() error { return bundle.Kernel(w) }) }
+	for _, p := range commonParts {
+		add(p.name, p.content, bundlePartTimeout, common[p.name])
+	}
+	if configErr != nil {
+		add("config-errors.txt", "errors of the configuration", bundlePartTimeout, func(w io.Writer) error {
+			_, err := fmt.Fprintln(w, configErr)
+			return err
+		})
+	}
+	add("check.txt", "output of `cistern check`", bundleCheckTimeout, func(w io.Writer) error { return checkStore(w, c.Gateway.Data, progress) })
+	return name, parts
+}
+
+// checkStore writes the output of `cistern check`.
+func checkStore(w io.Writer, dir string, progress func(percent int)) error {
+	store, err := segstore.Inspect(dir)
+	if err != nil {
+		return err
+	}
+	r, err := store.Verify(progress)
+	if err != nil {
+		return err
+	}
+	var b strings.Builder
+	showCheck(&b, colors{}, &r)
+	_, err = io.WriteString(w, b.String())
+	return err
+}

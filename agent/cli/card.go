@@ -1,0 +1,172 @@
+package cli
+
+import (
+	"errors"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/firmware/board"
+	"cistern/firmware/card"
+)
+
+const cardHelp = `Card adds Cistern to a card with Raspberry Pi OS Lite. The next boot installs
+the gateway, without a network, and deletes the keys from the card's drive.
+
+    $ cistern card new plant-7
+    $ cistern card plant-7 --overlay plant-7/gateway-2.toml /media/anna/bootfs
+
+Flash the card first; Raspberry Pi Imager sets user, WiFi, SSH and time zone.
+DRIVE is then its drive "bootfs": /media/NAME/bootfs, /Volumes/bootfs or E:\.
+It can also be an image file, which needs the programs mtools.
+
+These files of SITE-FOLDER are copied, and no others:
+
+    cistern*.deb      the package: arm64, or armhf for a 32-bit system, or both
+    cistern.toml      the site's configuration, and the files that it names
+    update.pub        the key for "cistern update"; optional
+    user-data         replaces the settings of Imager (cloud-init); optional
+    *.nmconnection    WiFi or a modem (NetworkManager); optional
+
+The file in --overlay has the keys that differ between gateways, such as
+hostname and address in [machine]. It becomes /etc/cistern/gateway.toml.
+
+On the card of an installed gateway, the command changes configuration and
+version. The records stay. If a boot fails, cistern/log.txt on the drive has
+the reason.
+`
+
+func newCard() *cobra.Command {
+	var overlay, downgrade string
+	c := &cobra.Command{
+		Use:   "card SITE-FOLDER DRIVE",
+		Short: "add a gateway to a card with Raspberry Pi OS",
+		Long:  cardHelp,
+		Args:  arguments(2, 2, "a SITE-FOLDER and a DRIVE"),
+		RunE:  func(c *cobra.Command, args []string) error { return writeCard(c, args[0], overlay, args[1], downgrade) },
+	}
+	takeString(c, "overlay", &overlay)
+	downgradeFlag(c, &downgrade)
+	c.AddCommand(newCardNew(), newCardMachine())
+	return c
+}
+
+func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error {
+	_, files, err := checkForCard(c, folder, overlay)
+	if errors.Is(err, config.ErrNoFile) {
+		return withHint(err, "`cistern card new FOLDER` makes the folder of a site")
+	}
+	if err != nil {
+		return err
+	}
+	content := card.Content{Site: files}
+	version, err := addFolder(&content, folder)
+	if err != nil {
+		return err
+	}
+	if downgrade != "" && downgrade != version {
+		return usageError("", "--downgrade names version %s, but %s has the package of %s", downgrade, folder, version)
+	}
+	content.Downgrade = downgrade != ""
+	hasBooted, err := card.Write(drive, content)
+	if err != nil {
+		return err
+	}
+	var b strings.Builder
+	writeLine(&b, "%s has version %s for %s, and: %s", drive, version,
+		strings.Join(slices.Sorted(maps.Keys(content.Packages)), " and "), strings.Join(slices.Sorted(maps.Keys(files)), ", "))
+	if content.UserData != "" {
+		writeLine(&b, "%s replaces the settings of Raspberry Pi Imager, unless the card has booted before.", content.UserData)
+	}
+	if files[update.PublicFile] == "" {
+		writeLine(&b, "Warning: without %s the gateway accepts no `cistern update`; `cistern update keygen %s` makes it.", update.PublicFile, folder)
+	}
+	if content.Packages["arm64"]+content.Packages["armhf"] == "" {
+		writeLine(&b, "Warning: a Raspberry Pi needs the package for arm64 or armhf.")
+	}
+	if hasBooted {
+		writeLine(&b, "Warning: this card seems to have booted without Cistern, and may ignore the files. Then run on it:")
+		b.WriteString("    sudo sh /boot/firmware/cistern/setup\n")
+	}
+	writeLine(&b, "Eject the card, and boot the gateway from it. Until then, everybody who has the card can read these files.")
+	return printf(c, "%s", b.String())
+}
+
+// checkForCard is "check --elsewhere" for a site's folder. It prints the warnings, and returns the results of
+// config.LoadForCard.
+func checkForCard(c *cobra.Command, folder, overlay string) (config.Config, map[string]string, error) {
+	conf, files, err := config.LoadForCard(folder, overlay)
+	if err != nil {
+		return conf, nil, err
+	}
+	warnings, err := agent.Check(conf)
+	if err != nil {
+		return conf, nil, usageError("", "%s: %w", folder, err)
+	}
+	for _, w := range warnings {
+		writeLine(c.ErrOrStderr(), "Warning: %s", w)
+	}
+	return conf, files, nil
+}
+
+// addFolder adds the files of a site's folder that its configuration does not name. It returns the version of the packages.
+func addFolder(content *card.Content, folder string) (version string, err error) {
+	entries, err := os.ReadDir(folder)
+	if err != nil {
+		return "", err
+	}
+	content.Packages = map[string]string{}
+	for _, e := range entries {
+		switch name, path := e.Name(), filepath.Join(folder, e.Name()); {
+		case name == card.UserDataFile:
+			content.UserData = path
+		case name == update.PublicFile:
+			if _, err := update.ReadPublicKeys(path); err != nil {
+				return "", err
+			}
+			content.Site[name] = path
+		case filepath.Ext(name) == ".nmconnection" && name[0] != '.':
+			content.Site[name] = path
+		case strings.HasPrefix(name, "cistern") && filepath.Ext(name) == ".deb":
+			p, err := update.ReadPackage(path)
+			if err != nil {
+				return "", err
+			}
+			if version != "" && version != p.Version {
+				return "", usageError("keep only one version there", "%s has the packages of versions %s and %s", folder, version, p.Version)
+			}
+			version, content.Packages[p.Architecture] = p.Version, path
+		}
+	}
+	if version == "" {
+		return "", usageError("copy cistern_VERSION_arm64.deb into it, or the one for armhf if the system has 32 bits", "%s has no package", folder)
+	}
+	return version, nil
+}
+
+// newCardMachine returns the command with which the setup script checks its files. Cards of other versions call it too.
+func newCardMachine() *cobra.Command {
+	return &cobra.Command{
+		Use:    "machine FOLDER",
+		Hidden: true,
+		Args:   arguments(1, 1, "one FOLDER"),
+		RunE: func(c *cobra.Command, args []string) error {
+			conf, _, err := checkForCard(c, args[0], config.DefaultOverlay(filepath.Join(args[0], config.MainFile)))
+			if err != nil {
+				return err
+			}
+			return printf(c, "%s\n", conf.Machine.Variables(usesGPIO(&conf.Board)))
+		},
+	}
+}
+
+func usesGPIO(b *board.Config) bool {
+	return b.PowerFail.Chip != "" || b.Button.Chip != "" || b.LED.Chip != "" || b.LED.Name != ""
+}

@@ -1,0 +1,116 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"net"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/config"
+	"cistern/bridge/kafka"
+)
+
+// centreFlags holds the flags that name the centre of a command.
+type centreFlags struct {
+	config, user, passwordFile, caFile, proxy string
+	brokers                                   []string
+	tls                                       bool
+}
+
+func (f *centreFlags) add(c *cobra.Command) {
+	flags := c.Flags()
+	flags.StringSliceVar(&f.brokers, "brokers", nil, "the `ADDRESSES` of the cluster: HOST:PORT,...")
+	flags.BoolVar(&f.tls, "tls", false, "connect with TLS")
+	flags.StringVar(&f.caFile, "ca-file", "", "the `FILE` with the cluster's authority, for TLS")
+	flags.StringVar(&f.user, "user", "", "the `NAME` of a user there (SCRAM-SHA-512)")
+	flags.StringVar(&f.passwordFile, "password-file", "", "the `FILE` with the user's password")
+	flags.StringVar(&f.proxy, "proxy", "", "the `URL` of a proxy: http://... or socks5://...")
+	flags.StringVar(&f.config, "config", "", "a `FILE` with [uplink.kafka], for all settings")
+}
+
+// load returns the configuration for package desk. site overrides that of the file, unless it is "".
+func (f *centreFlags) load(site string) (config.Config, error) {
+	c, err := f.find(config.LoadCentre)
+	c.Gateway.Site = cmp.Or(site, c.Gateway.Site)
+	return c, err
+}
+
+// find returns a configuration with the centre: from the flags, or from a file that read reads.
+func (f *centreFlags) find(read func(file, site string) (config.Config, error)) (c config.Config, err error) {
+	switch {
+	case len(f.brokers) > 0:
+		c = config.Default()
+		c.Uplink, err = f.uplink()
+	case f.tls || f.caFile+f.user+f.passwordFile != "":
+		err = usageError("name --brokers, too, or write these settings into [uplink.kafka] of the file", "--tls, --ca-file, --user and --password-file need --brokers")
+	default:
+		c, err = f.fromFile(read)
+	}
+	if f.proxy != "" {
+		c.Uplink.Proxy = config.Proxy{URL: f.proxy}
+	}
+	return c, err
+}
+
+// uplink returns the uplink to --brokers.
+func (f *centreFlags) uplink() (config.Uplink, error) {
+	if f.config != "" {
+		return config.Uplink{}, usageError("write brokers into [uplink.kafka] of the file, or use only flags", "--brokers and --config exclude each other")
+	}
+	u := config.Default().Uplink
+	k := &u.Kafka
+	for _, b := range f.brokers {
+		if _, _, err := net.SplitHostPort(b); err != nil {
+			return u, usageError("addresses look like kafka.example.com:9092", "--brokers has %q, which is not an address", b)
+		}
+	}
+	k.Brokers = f.brokers
+	k.TLS.Enabled, k.TLS.CAFile = f.tls || f.caFile != "", f.caFile
+	if (f.user == "") != (f.passwordFile == "") {
+		return u, usageError("a login needs both", "one of --user and --password-file is missing")
+	}
+	if f.user != "" {
+		k.SASL = config.SASL{Mechanism: kafka.ScramSHA512, User: f.user, PasswordFile: f.passwordFile}
+	}
+	return u, nil
+}
+
+// errNoCentre means that neither a flag nor a file names the centre.
+var errNoCentre = errors.New("the address of the centre is missing")
+
+// fromFile reads the file in --config, or else the configuration of this machine's gateway.
+func (f *centreFlags) fromFile(read func(file, site string) (config.Config, error)) (config.Config, error) {
+	files := []string{f.config}
+	if f.config == "" {
+		files = []string{config.MainFile, packagedConfig}
+	}
+	for _, file := range files {
+		site, err := storedSiteConfig(file)
+		if err != nil {
+			return config.Config{}, err
+		}
+		c, err := read(file, site)
+		if err == nil || f.config != "" || !errors.Is(err, config.ErrNoFile) {
+			return c, err
+		}
+	}
+	return config.Config{}, usageError("name it with --brokers HOST:PORT, or with --config FILE", "%w", errNoCentre)
+}
+
+// storedSiteConfig returns the site config of the gateway whose local config is file, or "" if this machine has none that it can
+// read. If there is one, root has only the permissions of the gateway's user from here on: see gatewayFlags.load.
+func storedSiteConfig(file string) (site string, err error) {
+	gateway := &gatewayFlags{config: file}
+	local, _ := gateway.read() // the caller reports the errors that matter
+	if local.Gateway.Data == "" {
+		return "", nil
+	}
+	if site, _ = config.CommittedSiteConfig(local.Gateway.Data); site == "" {
+		return "", nil
+	}
+	if _, err := gateway.load(); errors.As(err, new(dataError)) {
+		return "", err
+	}
+	return site, nil
+}

@@ -1,0 +1,188 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/config"
+	"cistern/gossip/base/human"
+	"cistern/segstore"
+)
+
+const checkHelp = `Check looks for errors in the configuration of the gateway on this machine. If
+the gateway is stopped, it then reads all its records. Last, it tries the
+upstream. It changes nothing. With a FILE it checks only that configuration and
+its upstream, with a DIR only those records.
+
+    $ sudo cistern check
+    $ cistern check cistern.toml
+    $ cistern check cistern.toml --elsewhere
+    $ cistern check /var/lib/cistern --json
+
+The configuration is fine if a gateway could start with it on this machine,
+together with the site config that it has stored: its data folder can be used,
+its addresses are free, and others can't read its secrets. A file in
+/etc/cistern is checked with the rights of the service.
+
+For the upstream it tries DNS, TLS, authentication, each advertised broker,
+permissions, and the limits and retention of topics. It ends with the guarantee
+that this upstream gives, and suggests a fix for each failure. It writes and
+creates nothing there, may run beside the gateway, and takes a minute at most.
+If only the upstream fails, the exit status is 7: the gateway can still start
+and store records. --elsewhere makes no connections.
+
+For the records, START is the first offset that should be stored, END the next
+one. MISSING counts the records between them that flash has lost. Some of these
+may already be at the centre: "cistern status" counts those that are lost for
+good. --json prints only this part.
+
+If there is damage, the exit status is 4. The other records are intact. On a
+site, the gateway fetches missing records from another gateway; check lists them
+as mended, and no longer counts them as damage. Otherwise the drain skips them.
+A folder that was copied while its gateway ran can show damage that the original
+does not have.
+`
+
+func newCheck() *cobra.Command {
+	var elsewhere bool
+	c := localCommand(withJSON(&cobra.Command{
+		Use:   "check [FILE|DIR]",
+		Short: "check the configuration, the records and the upstream",
+		Long:  checkHelp,
+		Args:  arguments(0, 1, "one FILE or DIR at most"),
+	}), func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
+		if len(args) > 0 {
+			if gateway.config+gateway.data != "" {
+				return errNamedTwice(args[0])
+			}
+			if info, err := os.Stat(args[0]); err == nil && info.IsDir() {
+				gateway.data = args[0]
+			} else {
+				gateway.config = args[0]
+			}
+		}
+		return check(c, gateway, len(args) > 0 || elsewhere, elsewhere)
+	})
+	c.Flags().BoolVar(&elsewhere, "elsewhere", false, "the file is for another machine: check only the file")
+	return c
+}
+
+// check checks the configuration of a gateway, if it has one, then its records, and then its upstream. With onlyOne it checks
+// either the records or the other two.
+func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) error {
+	conf, err := gateway.loadExisting()
+	if !elsewhere && gateway.config != "" { // otherwise the data directory is another gateway's, or only its records are checked
+		conf, err = config.WithCommitted(conf, err)
+	}
+	if err != nil {
+		return err
+	}
+	asJSON, _ := c.Flags().GetBool("json")
+	withConfig := gateway.config != "" && !asJSON
+	switch {
+	case asJSON && onlyOne && gateway.config != "":
+		return usageError("remove --json, or name a data folder", "--json is only for the check of records")
+	case elsewhere && !withConfig:
+		return usageError("name the FILE", "--elsewhere needs a configuration")
+	case !withConfig:
+		return checkData(c, conf.Gateway.Data, false)
+	}
+	if err := checkConfig(c.OutOrStdout(), gateway.config, gateway.overlay, conf, elsewhere); err != nil || elsewhere {
+		return err
+	}
+	var recordsErr error
+	if !onlyOne {
+		recordsErr = checkData(c, conf.Gateway.Data, true)
+	}
+	return cmp.Or(recordsErr, checkUpstream(c, conf))
+}
+
+// checkData checks the records in a data directory. withConfig is set if a configuration names it: then it may be missing, or in use.
+func checkData(c *cobra.Command, dir string, withConfig bool) error {
+	n, err := segstore.Inspect(dir)
+	switch {
+	case withConfig && errors.Is(err, fs.ErrNotExist):
+		return writeLine(c.OutOrStdout(), "There are no records yet.")
+	case withConfig && err == nil && n.InUse:
+		return writeLine(c.OutOrStdout(), "Not checked: the records, since the gateway is running.")
+	case err != nil:
+		return withHint(err, "name a configuration, or the gateway's data folder")
+	}
+	return checkRecords(c, n)
+}
+
+// checkRecords reads all records of a store, and prints the result.
+func checkRecords(c *cobra.Command, n *segstore.Inspector) error {
+	r, err := n.Verify(showProgress(c.ErrOrStderr()))
+	if errors.Is(err, segstore.ErrInUse) {
+		return withHint(errors.New("a gateway is running on this store"), "stop it first; `cistern status` and `cistern dump` also work while it runs")
+	}
+	if err != nil {
+		return err
+	}
+	if err := printResult(c, &r, showCheck); err != nil {
+		return err
+	}
+	if len(r.Problems) > 0 {
+		return &exitError{errors.New("the store is damaged"), "", exitDamaged}
+	}
+	return nil
+}
+
+// errNamedTwice returns the error for an argument that stands for --config or --data, beside one of these.
+func errNamedTwice(arg string) error {
+	return usageError("remove the flag, or the argument", "%s can't be combined with --config or --data", arg)
+}
+
+func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
+	var t table
+	t.row("PARTITION", "START", "END", "RECORDS", "MISSING")
+	for _, name := range slices.Sorted(maps.Keys(r.Partitions)) {
+		p := r.Partitions[name]
+		t.row(partitionTitle(name), human.Count(p.First), human.Count(p.Next), human.Count(p.Records), human.Count(p.Missing))
+	}
+	if len(r.Partitions) > 0 {
+		t.write(b)
+		b.WriteByte('\n')
+	}
+	files := human.Plural(r.Segments, "segment")
+	if r.PackedFiles > 0 {
+		files += ", " + human.Plural(r.PackedFiles, "packed file")
+	}
+	found := "no damage"
+	switch {
+	case len(r.Problems) > 0:
+		found = p.red("damage found")
+	case len(r.Mended) > 0:
+		found = "all damage is mended"
+	}
+	writeLine(b, "%s, %s, %s, %s, %s: %s", files, human.Plural(r.Commits, "commit"),
+		human.Plural(r.Batches, "batch"), human.Plural(r.Records, "record"), human.Bytes(r.Bytes), found)
+	for _, problem := range r.Problems {
+		writeLine(b, "%s", problem)
+	}
+	if len(r.Mended) > 0 {
+		b.WriteString("mended:\n")
+	}
+	for _, mended := range r.Mended {
+		writeLine(b, "%s", mended)
+	}
+	if len(r.Lost) > 0 {
+		b.WriteString("lost earlier, and reported by the gateway:\n")
+	}
+	for _, l := range r.Lost {
+		more := ""
+		if l.Unknown > 0 {
+			more = fmt.Sprintf(", and up to %s after them", human.Bytes(l.Unknown))
+		}
+		writeLine(b, "%s: %s from offset %d on%s", partitionTitle(fmt.Sprintf("%s/%d", l.Stream, l.Partition)), human.Plural(l.Records, "record"), l.First, more)
+	}
+}

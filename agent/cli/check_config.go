@@ -1,0 +1,103 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"strings"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/agent/status"
+)
+
+// checkConfig prints the result of checking a configuration. Unless it is for a machine elsewhere, it also checks whether a
+// gateway could start with it here.
+func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewhere bool) error {
+	name := file
+	if overlay = cmp.Or(overlay, config.DefaultOverlay(file)); overlay != "" {
+		name += " with " + overlay
+	}
+	if conf.Layers().Site != "" {
+		name += " with the site config"
+	}
+	warnings, err := agent.Check(conf)
+	if errors.Is(err, fs.ErrPermission) && !elsewhere { // checkStart knows the fix
+		if _, errs := checkStart(file, conf); len(errs) > 0 {
+			return startError(name, errs)
+		}
+	}
+	if err != nil {
+		return usageError("", "%s: %w", name, err)
+	}
+	running := false
+	if !elsewhere {
+		var errs []error
+		if running, errs = checkStart(file, conf); len(errs) > 0 {
+			return startError(name, errs)
+		}
+		if kind := agent.InMemory(conf.Gateway.Data); kind != "" {
+			warnings = append(warnings, fmt.Sprintf("%s is in memory, on %s: a power cut deletes its records, and the service does not start. %s",
+				conf.Gateway.Data, kind, status.DataInMemory.Warning().Advice))
+		}
+	}
+	if err := writeLine(out, "%s is fine", name); err != nil {
+		return err
+	}
+	if conf.IsSite() && !elsewhere {
+		printSiteAddress(out, &conf)
+	}
+	return printNotes(out, &conf, warnings, running, elsewhere)
+}
+
+// checkStart is agent.CheckStart for the user that will run the gateway with this file.
+func checkStart(file string, c config.Config) (running bool, errs []error) {
+	if s := serviceOf(file); s != nil {
+		return s.Check(c)
+	}
+	running, errs = agent.CheckStart(c)
+	return running, append(errs, agent.CheckOwner(&c)...)
+}
+
+// startError returns one error that lists errs, each with its hint.
+func startError(name string, errs []error) error {
+	list := name + ": the gateway can't start with this file on this machine:"
+	for _, one := range errs {
+		list += "\n  " + one.Error()
+		if hint := classify(one).hint; hint != "" {
+			list += "\n    " + strings.Join(wrap(hint, screenWidth-4), "\n    ")
+		}
+	}
+	return withHint(errors.New(list), "if the file is for another machine, add --elsewhere")
+}
+
+// printNotes prints the warnings of a check, and the things that it can't check.
+func printNotes(out io.Writer, c *config.Config, warnings []string, running, elsewhere bool) error {
+	var b strings.Builder
+	for _, w := range warnings {
+		writeLine(&b, "Warning: %s", w)
+	}
+	if c.MQTTHasUsers() && c.MQTT.PasswordFile == "" && !running {
+		writeLine(&b, "Devices need a user. When the gateway runs, `cistern user add NAME` adds one.")
+	}
+	if running {
+		writeLine(&b, "The gateway is running. Most changes need a restart, some only a reload: see `cistern run --help`.")
+	}
+	var unchecked []string
+	if elsewhere && c.Uplink.Centre() != config.CentreNone {
+		unchecked = append(unchecked, "the centre ("+strings.Join(c.Uplink.Addresses(), ", ")+") accepts records")
+	}
+	for _, s := range c.MQTT.Sources {
+		unchecked = append(unchecked, "the gateway may read from "+s.URL)
+	}
+	if c.IsSite() {
+		unchecked = append(unchecked, "the gateways of the site can reach each other")
+	}
+	if len(unchecked) > 0 {
+		writeLine(&b, "Not checked: whether %s.", strings.Join(unchecked, ", and whether "))
+	}
+	_, err := io.WriteString(out, b.String())
+	return err
+}

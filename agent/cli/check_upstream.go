@@ -1,0 +1,77 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/bridge/drain/preflight"
+	"cistern/gossip/base/human"
+)
+
+// upstreamTimeout limits the check of the upstream. Connections and requests have their own, shorter timeouts.
+const upstreamTimeout = time.Minute
+
+// checkUpstream tries the upstream of a configuration, if it has one, and prints the result. conf must come from gatewayFlags.load:
+// with root's permissions, the site config could have any file sent to a server as a password.
+func checkUpstream(c *cobra.Command, conf config.Config) error {
+	if conf.Uplink.Centre() == config.CentreNone {
+		return nil
+	}
+	out := c.OutOrStdout()
+	fmt.Fprintf(out, "\nTrying the upstream %s\n", strings.Join(conf.Uplink.Addresses(), ", "))
+	ctx, cancel := context.WithTimeout(c.Context(), upstreamTimeout)
+	defer cancel()
+	report, err := agent.TryUpstream(ctx, conf)
+	if err = errors.Join(err, c.Context().Err()); err != nil {
+		return err
+	}
+	if ctx.Err() != nil {
+		report.Findings = append(report.Findings, preflight.Finding{Result: preflight.Failed, Subject: "time limit",
+			Text: "the check has not finished within " + human.Age(upstreamTimeout), Fix: "check the link, and run the check again"})
+	}
+	var b strings.Builder
+	showUpstream(&b, newColors(out), &report)
+	if _, err := fmt.Fprint(out, b.String()); err != nil {
+		return err
+	}
+	if preflight.Worst(report.Findings) == preflight.Failed {
+		return &exitError{errors.New("the check of the upstream has failed"), "the gateway starts all the same, and stores records", exitUpstream}
+	}
+	return nil
+}
+
+// showUpstream prints a line for each finding, and then the guarantee.
+func showUpstream(b *strings.Builder, p colors, r *preflight.Report) {
+	const resultWidth, maxSubjectWidth = len("warning  "), 22
+	subjectWidth := 0
+	for _, f := range r.Findings {
+		subjectWidth = min(max(subjectWidth, utf8.RuneCountInString(f.Subject)), maxSubjectWidth)
+	}
+	indent := resultWidth + subjectWidth + 2
+	newLine := "\n" + strings.Repeat(" ", indent)
+	wrapped := func(text string) string { return strings.Join(wrap(printable(text), screenWidth-indent), newLine) }
+	paint := [...]func(string) string{preflight.OK: p.green, preflight.Unknown: p.dim, preflight.Warning: p.yellow, preflight.Failed: p.red}
+	for _, f := range r.Findings {
+		subject := fmt.Sprintf("%-*s  ", subjectWidth, f.Subject)
+		if utf8.RuneCountInString(f.Subject) > subjectWidth {
+			subject = f.Subject + newLine
+		}
+		b.WriteString(paint[f.Result](fmt.Sprintf("%-*s", resultWidth, f.Result)) + subject + wrapped(f.Text))
+		if f.Fix != "" {
+			b.WriteString(newLine + wrapped("fix: "+f.Fix))
+		}
+		b.WriteByte('\n')
+	}
+	b.WriteByte('\n')
+	for _, line := range wrap("Guarantee: "+printable(r.Guarantee), screenWidth) {
+		fmt.Fprintln(b, p.bold(line))
+	}
+}

@@ -1,0 +1,101 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	settings "cistern/agent/config/siteconfig"
+	"cistern/gossip/base/textfile"
+)
+
+const configEditHelp = `Edit opens the effective configuration in an editor: $VISUAL, $EDITOR or vi.
+Then it shows your changes, asks, and rolls them out like "config set".
+
+    $ cistern config edit
+
+What you change goes into the site config, and applies to all gateways. All else
+keeps following each gateway's local config. A deleted option gets its default.
+After a change in a list, such as [[mqtt.route]], the site config has the whole
+list. To send a new file, write its full path on this machine.
+
+After an error your text is kept. Name its FILE to go on with it.
+`
+
+const editHeader = `# The effective configuration, with the origin of each value. Your changes apply to all gateways.
+# Lines that are comments are defaults, or can only be changed in the gateway's own file.
+# "cistern config --all" prints all options.
+`
+
+func newConfigEdit() *cobra.Command {
+	var dir, file string // dir is the temporary directory of file, if it is in one
+	c := configCommand{change: func(c *cobra.Command, change *configChange, args []string) (err error) {
+		if len(args) > 0 {
+			file = args[0]
+			_, err = os.Stat(file)
+		} else if dir, err = os.MkdirTemp("", "cistern-"); err == nil {
+			file = filepath.Join(dir, "config.toml")
+			err = os.WriteFile(file, []byte(editHeader+revisionLine(change)+"\n\n"+settings.Editable(change.layers)), 0o600)
+		}
+		if err != nil {
+			return err
+		}
+		if err := confirmStale(c, file, change); err != nil {
+			return err
+		}
+		change.file = file
+		if change.text, err = editText(c, file); err != nil {
+			return err
+		}
+		return change.draft.Edit(change.layers, change.file, change.text)
+	}}.build(&cobra.Command{
+		Use:   "edit [FILE]",
+		Short: "edit the configuration of all gateways",
+		Long:  configEditHelp,
+		Args:  arguments(0, 1, "one FILE at most"),
+	})
+	run := c.RunE
+	c.RunE = func(c *cobra.Command, args []string) error {
+		err := run(c, args)
+		if _, missing := os.Stat(file); err != nil && missing == nil {
+			fmt.Fprintf(c.ErrOrStderr(), "Your text is kept. To go on with it, run `cistern config edit %s`.\n", file)
+			return err
+		}
+		return errors.Join(err, os.RemoveAll(dir))
+	}
+	return c
+}
+
+const revisionPrefix = "# Based on revision "
+
+func revisionLine(change *configChange) string {
+	return fmt.Sprintf("%s%d of the site config.", revisionPrefix, change.committed().Revision)
+}
+
+// confirmStale asks before a kept text is used whose site config has changed since.
+func confirmStale(c *cobra.Command, file string, change *configChange) error {
+	text, err := textfile.Read(file, settingsBytesMax)
+	if err != nil || !bytes.Contains(text, []byte(revisionPrefix)) || bytes.Contains(text, []byte(revisionLine(change))) {
+		return err
+	}
+	writeLine(c.ErrOrStderr(), "%s is older than revision %d of the site config. Using it undoes the changes that were made since.", file, change.committed().Revision)
+	return confirm(c, "undo")
+}
+
+// editText lets the operator change a file in an editor, and returns its text.
+func editText(c *cobra.Command, path string) (string, error) {
+	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
+	e := exec.CommandContext(c.Context(), "sh", "-c", editor+` "$0"`, path) // the variable may have arguments
+	e.Stdin, e.Stdout, e.Stderr = c.InOrStdin(), unwrap(c.OutOrStdout()), unwrap(c.ErrOrStderr())
+	if err := e.Run(); err != nil {
+		return "", fmt.Errorf("the editor %s failed, and nothing was changed: %w", editor, err)
+	}
+	edited, err := textfile.Read(path, settingsBytesMax)
+	return string(edited), err
+}

@@ -1,0 +1,156 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/config"
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/status"
+	"cistern/gossip/base/human"
+)
+
+const configShowHelp = `Show prints the effective configuration of a gateway, with the origin of each
+value: a line of its local config, the site config, or the default. It asks the
+gateway if that runs, and otherwise reads its files.
+
+    $ cistern config show
+    # revision 3 of the site config
+
+    [uplink]
+    bytes_per_second = "64KiB"              # site config
+
+    [uplink.kafka]
+    brokers = ["kafka:9092"]                # cistern.toml:9, from "${BROKERS}"
+
+Defaults are printed as comments: those that depend on other options, and with
+--all every one. --site-only prints only the site config.
+`
+
+func newConfigShow() *cobra.Command {
+	var gateway gatewayFlags
+	var all, siteOnly bool
+	var of string
+	c := withJSON(&cobra.Command{
+		Use:   "show",
+		Short: "print the effective configuration, with the origin of each value",
+		Long:  configShowHelp,
+		Args:  arguments(0, 0, "no arguments"),
+		RunE: func(c *cobra.Command, _ []string) error {
+			shown, err := readShownConfig(c.Context(), &gateway, of)
+			if err != nil {
+				return gateway.explainService(err)
+			}
+			if siteOnly {
+				return printResult(c, shown, showSiteConfig)
+			}
+			shown.Options = slices.DeleteFunc(shown.layers.Options(all), func(o config.Option) bool { return o.Value == nil })
+			return printResult(c, shown, func(b *strings.Builder, _ colors, s *shownConfig) {
+				s.writeHeader(b)
+				b.WriteString(config.Format(s.layers.Options(all), originOf, config.Option.IsDefault))
+			})
+		},
+	})
+	gateway.addClientFlags(c)
+	takeString(c, "of", &of)
+	c.Flags().BoolVar(&all, "all", false, "also print the defaults")
+	c.Flags().BoolVar(&siteOnly, "site-only", false, "print only the site config")
+	return c
+}
+
+// shownConfig is the output of config show.
+type shownConfig struct {
+	*settings.Site                 // nil if the gateway does not run
+	Options        []config.Option `json:"options,omitempty"`
+
+	layers config.Layers
+}
+
+func readShownConfig(ctx context.Context, gateway *gatewayFlags, of string) (*shownConfig, error) {
+	client, err := gateway.client()
+	if err != nil {
+		return nil, err
+	}
+	layers, err := client.Of(of).Layers(ctx)
+	if errors.Is(err, status.ErrNotRunning) && of == "" && gateway.config+gateway.data != "" {
+		c, err := gateway.loadEffective()
+		return &shownConfig{layers: c.Layers()}, err
+	}
+	if err != nil {
+		return nil, err
+	}
+	site, _ := status.GetSettings.Send(ctx, client) // a gateway that waits for its site has none
+	return &shownConfig{Site: cmp.Or(site, new(settings.Site)), layers: layers}, nil
+}
+
+func originOf(o config.Option) string {
+	if o.Written != nil {
+		return printable(o.Origin) + ", from " + config.FormatValue(o.Written)
+	}
+	return printable(o.Origin)
+}
+
+// writeHeader writes the revision of the site config, and the gateways that don't run it, as comments.
+func (s *shownConfig) writeHeader(b *strings.Builder) {
+	defer b.WriteByte('\n')
+	var revision int64
+	switch {
+	case s.Site == nil:
+		b.WriteString("# The gateway is not running. It would start with this configuration.\n")
+		return
+	case s.Inherited != nil:
+		b.WriteString("# The site config is from before this gateway's site. The other gateways lack it.\n")
+	case s.Confirmed == nil:
+		b.WriteString("# There is no site config yet. `cistern config set` and `edit` make one.\n")
+	default:
+		revision = s.Confirmed.Revision
+		fmt.Fprintf(b, "# revision %d of the site config\n", revision)
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
+		if r := s.Reports[name]; r.Revision != revision || r.Phase != settings.Running {
+			fmt.Fprintf(b, "# %s %s\n", printable(name), describeReport(r))
+		}
+	}
+}
+
+func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
+	s.writeHeader(b)
+	text := s.layers.Site
+	if s.Site != nil && s.Confirmed != nil { // also during a rollout
+		text = s.Confirmed.Text
+	}
+	for line := range strings.Lines(text) {
+		b.WriteString(printable(strings.TrimSuffix(line, "\n")) + "\n")
+	}
+}
+
+func describeReport(r settings.Report) string {
+	text := map[settings.Phase]string{
+		settings.Ready: "can use revision %d", settings.Starting: "starts with revision %d",
+		settings.Running: "runs revision %d", settings.Refused: "does not use revision %d",
+	}[r.Phase]
+	if r.Revision == 0 {
+		return "runs without settings of the site"
+	}
+	text = fmt.Sprintf(text, r.Revision)
+	if r.Reason != "" {
+		text += ": " + printable(human.OneLine(r.Reason))
+	}
+	return text
+}
+
+// describeOutcome returns the state of a change through the centre.
+func describeOutcome(o settings.Outcome) string {
+	text := fmt.Sprintf("revision %d is %s", o.Revision, printable(o.State))
+	if o.Reason != "" {
+		text += ": " + printable(human.OneLine(o.Reason))
+	}
+	return text
+}

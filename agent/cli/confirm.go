@@ -1,0 +1,63 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+)
+
+// answerMax is the largest answer that is read, in bytes.
+const answerMax = 1024
+
+// confirm asks the operator to type a word before a change that can't be undone. A y would be
+// typed without thinking.
+func confirm(c *cobra.Command, word string) error {
+	if yes, _ := c.Flags().GetBool("yes"); yes {
+		return nil
+	}
+	fmt.Fprintf(c.ErrOrStderr(), "Type %s to confirm: ", word)
+	// A read from a terminal can't be cancelled, so Ctrl-C ends the program here.
+	defer context.AfterFunc(c.Context(), func() { os.Exit(exitFailed) })()
+	line, err := bufio.NewReader(io.LimitReader(c.InOrStdin(), answerMax)).ReadString('\n')
+	if err != nil {
+		fmt.Fprintln(c.ErrOrStderr()) // the answer has no newline
+	}
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	switch line = strings.TrimSpace(line); line {
+	case word:
+		return nil
+	case "":
+		return withHint(errors.New("nothing was changed"), "type the word, or add --yes")
+	}
+	return withHint(errors.New("nothing was changed"), fmt.Sprintf("%q is not %s", printable(line), word))
+}
+
+// confirmOnTerminal asks a question about a change that can be undone, unless the command has --yes or runs in a script.
+func confirmOnTerminal(c *cobra.Command, question string) error {
+	in, isFile := c.InOrStdin().(*os.File)
+	if yes, _ := c.Flags().GetBool("yes"); yes || !isFile || !term.IsTerminal(int(in.Fd())) {
+		return nil
+	}
+	fmt.Fprintf(c.ErrOrStderr(), "%s [y/N] ", question)
+	defer context.AfterFunc(c.Context(), func() { os.Exit(exitFailed) })() // see confirm
+	line, _ := bufio.NewReader(io.LimitReader(in, answerMax)).ReadString('\n')
+	if answer := strings.ToLower(strings.TrimSpace(line)); answer != "y" && answer != "yes" {
+		return errors.New("nothing was changed")
+	}
+	return nil
+}
+
+// withYes adds the flag --yes to c, for confirm.
+func withYes(c *cobra.Command) *cobra.Command {
+	takeBool(c, "yes", new(bool))
+	return c
+}

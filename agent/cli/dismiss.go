@@ -1,0 +1,52 @@
+package cli
+
+import (
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/status"
+)
+
+const dismissHelp = `Dismiss ends the warnings about records that were lost, may have been lost or
+duplicated, or got new timestamps. They stay until then, even across restarts.
+Dismiss lists them and asks for confirmation. It deletes no records, and a new
+loss raises the warning again.
+
+    $ cistern dismiss
+
+On a site it applies to all gateways. One that is down keeps the warnings about
+its own disk: run the command again when it is back.
+`
+
+func newDismiss() *cobra.Command {
+	return withYes(gatewayCommand(&cobra.Command{
+		Use:   "dismiss",
+		Short: "end the warnings about lost or duplicated records",
+		Long:  dismissHelp,
+		Args:  arguments(0, 0, "no arguments"),
+	}, func(c *cobra.Command, client *status.Client, _ []string) error {
+		r, err := status.Dismiss.Send(c.Context(), client, status.DismissRequest{DryRun: true})
+		if err != nil {
+			return err
+		}
+		if len(r.Warnings) == 0 {
+			writeLine(c.OutOrStdout(), "there are no warnings to dismiss")
+			return nil
+		}
+		for _, w := range r.Warnings {
+			writeLine(c.OutOrStdout(), "%s: %s", printable(w.Title), printable(w.Detail))
+		}
+		if err := confirm(c, "dismiss"); err != nil {
+			return err
+		}
+		if r, err = status.Dismiss.Send(c.Context(), client, status.DismissRequest{}); err != nil {
+			return err
+		}
+		writeLine(c.OutOrStdout(), "dismissed")
+		if len(r.Missed) > 0 {
+			writeLine(c.OutOrStdout(), "not reached, and may warn again: %s", printable(strings.Join(r.Missed, ", ")))
+		}
+		return nil
+	}))
+}

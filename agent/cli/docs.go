@@ -1,0 +1,58 @@
+//go:build docs
+
+package cli
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/cpuguy83/go-md2man/v2/md2man"
+	"github.com/spf13/cobra"
+	"github.com/spf13/cobra/doc"
+
+	"cistern/agent/config"
+)
+
+const docsHelp = `Docs writes the manual pages and the shell completions of a package, into the
+folders man1, man5, bash, zsh and fish of DIR. Only builds with the tag "docs"
+have this command; ` + "`make deb`" + ` uses it. The pages have the date of the
+environment variable SOURCE_DATE_EPOCH.
+
+    $ go run -tags docs ./agent/cistern docs build/docs
+`
+
+func init() { taggedCommands = append(taggedCommands, newDocs) }
+
+func newDocs() *cobra.Command {
+	return &cobra.Command{
+		Use:    "docs DIR",
+		Long:   docsHelp,
+		Hidden: true,
+		Args:   arguments(1, 1, "one DIR"),
+		RunE:   func(c *cobra.Command, args []string) error { return writeDocs(c.Root(), args[0]) },
+	}
+}
+
+func writeDocs(root *cobra.Command, dir string) error {
+	for _, sub := range []string{"man1", "man5", "bash", "zsh", "fish"} {
+		if err := os.MkdirAll(filepath.Join(dir, sub), 0o755); err != nil {
+			return err
+		}
+	}
+	root.DisableAutoGenTag = true
+	return errors.Join(
+		doc.GenManTree(root, &doc.GenManHeader{Source: "cistern " + version, Manual: "Cistern"}, filepath.Join(dir, "man1")),
+		os.WriteFile(filepath.Join(dir, "man5", "cistern.toml.5"), md2man.Render([]byte(samplePage())), 0o644),
+		root.GenBashCompletionFileV2(filepath.Join(dir, "bash", "cistern"), true),
+		root.GenZshCompletionFile(filepath.Join(dir, "zsh", "_cistern")),
+		root.GenFishCompletionFile(filepath.Join(dir, "fish", "cistern.fish"), true),
+	)
+}
+
+// samplePage returns the manual page of the configuration in Markdown, with the sample in it.
+func samplePage() string {
+	return "% \"CISTERN.TOML\" \"5\" \"\" \"cistern " + version + "\" \"Cistern\"\n" +
+		"# NAME\ncistern.toml - the configuration of a gateway\n# DESCRIPTION\n```\n" + strings.TrimSpace(config.Sample) + "\n```\n# SEE ALSO\ncistern(1), cistern-config(1)\n"
+}

@@ -1,0 +1,358 @@
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/pace"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
+)
+
+const drainHelp = `Drain shows how the running gateway sends its records to the centre: for each
+partition the waiting records, the rate, and the reason if it is held up.
+
+    $ cistern drain
+    $ cistern drain --watch
+    $ cistern drain --until-empty && poweroff
+
+Rates are averages of the last 30 seconds. DONE IN is the time that the waiting
+records take at that rate, without new ones. --wide adds NEXT, the offset of
+the next record to send, and TARGET, its destination.
+
+--watch repeats the output every second, until Ctrl-C. --until-empty does so
+until no record is waiting, and then exits with 0. --json prints one line each
+time.
+
+These commands control the drain:
+
+    $ cistern drain pause mqtt/3
+    $ cistern drain resume mqtt/3
+    $ cistern drain skip mqtt/3 --to 4711
+    $ cistern drain retry mqtt/3
+    $ cistern drain replay --since 6h
+
+On a site one gateway sends each partition. If that is not the queried
+one, STATE names it: "at gateway-2". All gateways show if a partition is paused.
+`
+
+// drainView holds the output flags of `cistern drain`.
+type drainView struct {
+	json, wide, watch, untilEmpty bool
+}
+
+func newDrain() *cobra.Command {
+	var v drainView
+	c := readCommand(&cobra.Command{
+		Use:   "drain",
+		Short: "show the drain; pause, resume, skip, retry, replay",
+		Long:  drainHelp,
+		Args:  subcommands,
+	}, v.run)
+	wideFlag(c, &v.wide)
+	c.Flags().BoolVar(&v.watch, "watch", false, "repeat the output every second")
+	c.Flags().BoolVar(&v.untilEmpty, "until-empty", false, "repeat until no record is waiting, then exit")
+	takeBool(c, "json", &v.json)
+	c.AddCommand(pauseCommand("pause", drainPauseHelp, true), pauseCommand("resume", drainResumeHelp, false), newDrainSkip(), newDrainRetry(), newDrainReplay())
+	return c
+}
+
+func (v *drainView) run(c *cobra.Command, client *status.Client, _ []string) error {
+	tick := time.NewTicker(watchInterval)
+	defer tick.Stop()
+	out := c.OutOrStdout()
+	screen := (v.watch || v.untilEmpty) && !v.json && onTerminal(out)
+	for {
+		d, err := client.Status(c.Context())
+		if c.Context().Err() != nil {
+			return v.interrupted()
+		}
+		if err != nil {
+			return err
+		}
+		if d.Uplink.State == "none" && d.Site == nil {
+			return status.ErrNoUplink
+		}
+		if err := v.show(out, d, screen); err != nil {
+			return err
+		}
+		if !v.watch && !v.untilEmpty {
+			return nil
+		}
+		if v.untilEmpty && localBacklog(d).Records == 0 {
+			return checkOtherDrainers(d)
+		}
+		if retry.Await(c.Context(), tick.C) != nil {
+			return v.interrupted()
+		}
+	}
+}
+
+// interrupted returns the result after Ctrl-C: an error if the command was to wait for an empty
+// backlog.
+func (v *drainView) interrupted() error {
+	if v.untilEmpty {
+		return errors.New("interrupted while records are waiting")
+	}
+	return nil
+}
+
+func (v *drainView) show(w io.Writer, d *status.Document, screen bool) error {
+	var b strings.Builder
+	switch {
+	case v.json:
+		return json.NewEncoder(w).Encode(newDrainJSON(d))
+	case screen:
+		showDrain(&b, newColors(w), d, v.wide)
+		return redraw(w, b.String())
+	case v.watch || v.untilEmpty: // not on a terminal: one line each time
+		fmt.Fprintf(&b, "%s  uplink %s  waiting %s\n", time.Now().Format(time.TimeOnly), d.Uplink.State, drainBacklogLine(d))
+	default:
+		showDrain(&b, newColors(w), d, v.wide)
+	}
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+// drainJSON is the output of `cistern drain --json`.
+type drainJSON struct {
+	Time        time.Time        `json:"time"`
+	Gateway     string           `json:"gateway"`
+	Uplink      drain.Uplink     `json:"uplink"`
+	Left        int64            `json:"records_left"`
+	LeftBytes   int64            `json:"bytes_left"`
+	Rate        float64          `json:"records_per_second"`
+	ByteRate    float64          `json:"bytes_per_second"`
+	SecondsLeft *float64         `json:"seconds_left,omitempty"` // nil if unknown
+	Partitions  []drainPartition `json:"partitions"`
+}
+
+// drainPartition has the fields of `cistern partitions --json`, and older names for some of them.
+type drainPartition struct {
+	partitionJSON
+	Here          bool               `json:"here"` // this gateway drains it
+	State         string             `json:"state,omitempty"`
+	Reason        string             `json:"reason,omitempty"`
+	Left          int64              `json:"records_left"`
+	LeftBytes     int64              `json:"bytes_left"`
+	OldestSeconds float64            `json:"oldest_seconds"`
+	SecondsLeft   *float64           `json:"seconds_left,omitempty"`
+	Paused        bool               `json:"paused,omitempty"`
+	Flows         []drain.FlowStatus `json:"flows,omitempty"`
+}
+
+func newDrainJSON(d *status.Document) *drainJSON {
+	left := localBacklog(d)
+	out := &drainJSON{Time: time.Now().UTC().Truncate(time.Millisecond), Gateway: d.Gateway.Name, Uplink: d.Uplink, Left: left.Records, LeftBytes: left.Bytes,
+		Rate: d.Uplink.RecordsPerSecond, ByteRate: d.Uplink.BytesPerSecond, SecondsLeft: localSecondsLeft(d)}
+	for _, p := range drainedPartitions(d) {
+		out.Partitions = append(out.Partitions, drainPartition{partitionJSON: p, Here: p.isDrainedHere, State: p.State, Reason: p.Reason,
+			Left: p.Backlog.Records, LeftBytes: p.Backlog.Bytes, OldestSeconds: p.Backlog.OldestSeconds,
+			SecondsLeft: p.SecondsLeft, Paused: p.Paused, Flows: p.Flows})
+	}
+	return out
+}
+
+// localBacklog returns the backlog of the partitions that this gateway drains.
+func localBacklog(d *status.Document) (sum status.Backlog) {
+	for _, p := range drainedPartitions(d) {
+		if p.isDrainedHere {
+			sum.Add(p.Backlog)
+		}
+	}
+	return sum
+}
+
+// localSecondsLeft returns the seconds until this gateway has drained its backlog, or nil if that is unknown: the rate
+// is a mean, which stays above zero for a while after a drain has stopped.
+func localSecondsLeft(d *status.Document) *float64 {
+	for _, p := range drainedPartitions(d) {
+		wontFinish := d.IsHalted(&p.Partition) || p.Behind != nil
+		if p.isDrainedHere && p.Backlog.Records > 0 && wontFinish {
+			return nil
+		}
+	}
+	return status.TimeLeft(localBacklog(d).Records, d.Uplink.RecordsPerSecond)
+}
+
+// checkOtherDrainers returns an error that names the partitions that other gateways drain, or nil
+// without any. This gateway does not know their backlog.
+func checkOtherDrainers(d *status.Document) error {
+	var others []string
+	for _, p := range drainedPartitions(d) {
+		if !p.isDrainedHere {
+			others = append(others, status.DrainedAt{Partition: p.name(), Gateway: p.Drainer}.String())
+		}
+	}
+	if len(others) == 0 {
+		return nil
+	}
+	return withHint(errors.New("nothing is waiting here, but "+strings.Join(others, ", ")), "run `cistern drain` there as well, or with --gateway")
+}
+
+// showDrain prints the drain for people, in wide output also offsets and targets.
+func showDrain(b *strings.Builder, p colors, d *status.Document, wide bool) {
+	var t pairs
+	t.add("uplink", uplinkLine(&d.Uplink))
+	if mode := modeLine(&d.Uplink); mode != "" {
+		t.add("mode", mode)
+	}
+	for _, f := range d.Uplink.Fallbacks {
+		t.add("fallback", printable(f.Name+": "+f.Detail))
+	}
+	if d.Uplink.Pacing != nil {
+		t.add("pacing", pacingLine(d.Uplink.Pacing, time.Now()))
+	}
+	t.add("waiting", drainBacklogLine(d))
+	if others := d.BacklogTotal().Records - localBacklog(d).Records; others > 0 {
+		t.add("others", human.Plural(others, "record")+" in partitions that this gateway does not drain")
+	}
+	if d.Quarantine != nil && d.Quarantine.Records > 0 {
+		t.add("refused", quarantineLine(d.Quarantine))
+	}
+	t.write(b, p)
+	b.WriteByte('\n')
+	columns := []string{"WAITING", "SIZE", "OLDEST", "RECORDS/S", "BYTES/S", "DONE IN", "STATE"}
+	if wide {
+		columns = append(columns, "NEXT", "TARGET")
+	}
+	all := drainedPartitions(d)
+	for i := range all {
+		all[i].state = drainState(d, &all[i])
+	}
+	showPartitions(b, d, all, wide, drainNote, columns...)
+}
+
+// quarantineLine returns the number of quarantined records, and the progress of their retries.
+func quarantineLine(a *status.Quarantine) string {
+	line := human.Plural(a.Records, "record") + " quarantined"
+	if len(a.Retries) == 0 {
+		return line + "; `cistern status` shows the reason, `cistern drain retry` sends them again"
+	}
+	var retries []string
+	for _, r := range a.Retries {
+		one := fmt.Sprintf("%s of %s (%s)", human.Count(r.Records), r.Partition, r.State)
+		if r.Error != "" {
+			one = fmt.Sprintf("%s of %s (%s: %s)", human.Count(r.Records), r.Partition, r.State, printable(r.Error))
+		}
+		retries = append(retries, one)
+	}
+	return line + "; sending again: " + strings.Join(retries, ", ")
+}
+
+// drainState returns the state of a partition's drain. If another gateway drains it, that is the
+// gateway's name, unless the drain is paused.
+func drainState(d *status.Document, p *partitionJSON) string {
+	switch {
+	case d.Site == nil || p.isDrainedHere || p.Paused:
+		return p.state
+	case p.Drainer != "":
+		return "at " + p.Drainer
+	}
+	return "no gateway"
+}
+
+// drainBacklogLine returns the backlog of this gateway, the rate of its drain, and the time left.
+func drainBacklogLine(d *status.Document) string {
+	left, u := localBacklog(d), &d.Uplink
+	if left.Records == 0 {
+		return "none"
+	}
+	line := fmt.Sprintf("%s, %s; %s records/s", human.Plural(left.Records, "record"), human.Bytes(left.Bytes), human.Rate(u.RecordsPerSecond))
+	if u.RecordsPerSecond > 0 {
+		line += fmt.Sprintf(", %s/s", human.Bytes(int64(u.BytesPerSecond)))
+	}
+	if seconds := localSecondsLeft(d); seconds != nil {
+		line += "; done in " + human.Seconds(*seconds)
+	}
+	return line
+}
+
+// drainNote returns the note below the table about a partition: its flows, the numbers of records
+// that did not go the usual way, and the reason of its state.
+func drainNote(_ *status.Document, r *partitionJSON) string {
+	if !r.isDrainedHere {
+		return ""
+	}
+	var notes []string
+	if len(r.Flows) > 1 {
+		for _, f := range r.Flows {
+			note := fmt.Sprintf("%s %s waiting", f.Kind, human.Count(f.Lag))
+			if f.Kind == drain.Backfill {
+				note = fmt.Sprintf("%s from %s: %s waiting", f.Kind, human.Count(f.Position), human.Count(f.Lag))
+			}
+			if f.State != "" && f.State != r.State {
+				note += " (" + f.State + ")"
+			}
+			notes = append(notes, note)
+		}
+	}
+	for _, n := range []struct {
+		count int64
+		text  string
+	}{
+		{r.InQuarantine, "quarantined"}, {r.Skipped, "skipped"}, {r.Missed, "dropped or lost"}, {r.Retimed, "sent with new timestamps"}, {r.Abandoned, "at the centre, but lost here"},
+	} {
+		if n.count > 0 {
+			notes = append(notes, human.Count(n.count)+" "+n.text)
+		}
+	}
+	if r.Reason != "" {
+		notes = append(notes, printable(r.Reason))
+	}
+	return strings.Join(notes, "; ")
+}
+
+func modeLine(u *drain.Uplink) string {
+	line := u.Kind
+	if u.Mode != "" {
+		line += ", " + u.Mode
+	}
+	if u.ModeWhy != "" {
+		line += ": " + printable(u.ModeWhy)
+	}
+	return line
+}
+
+// pacingLine returns the limits of the uplink: schedule, rate and daily volume.
+func pacingLine(p *pace.Status, now time.Time) string {
+	var parts []string
+	if !p.Open {
+		closed := "closed"
+		if p.Why != "" {
+			closed += ": " + p.Why
+		}
+		if !p.Until.IsZero() {
+			closed += fmt.Sprintf(", opens in %s (%s)", human.Age(max(0, p.Until.Sub(now))), p.Until.Local().Format("Mon 15:04"))
+		}
+		parts = append(parts, closed)
+	}
+	if p.BytesPerSecond > 0 {
+		limit := "at most " + human.Bytes(p.BytesPerSecond) + "/s"
+		if p.Ramping {
+			limit += ", rising"
+		}
+		parts = append(parts, limit)
+	}
+	if len(p.Schedule) > 0 {
+		parts = append(parts, "schedule "+strings.Join(p.Schedule, ", "))
+	}
+	if p.DailyBytes > 0 {
+		parts = append(parts, fmt.Sprintf("%s of %s today", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes)))
+	}
+	if p.ClockUnset {
+		parts = append(parts, "the clock was never set: the schedule is off, and a day is any 24 hours")
+	}
+	if len(parts) == 0 {
+		return "none"
+	}
+	return strings.Join(parts, "; ")
+}

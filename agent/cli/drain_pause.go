@@ -1,0 +1,81 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/status"
+	"cistern/gossip/base/human"
+)
+
+const drainPauseHelp = `Pause stops the drain of all partitions, of a stream, or of one partition. On a
+site it does so at all gateways. They still accept and store new records. The
+drain stays paused until "drain resume", also after a restart, or if another
+gateway takes it over.
+
+    $ cistern drain pause
+    $ cistern drain pause mqtt
+    $ cistern drain pause mqtt/3
+
+The centre may still confirm records that were sent just before. Reports of the
+gateways go on, so that the centre knows of the pause.
+`
+
+const drainResumeHelp = `Resume continues the paused drain of all partitions, of a stream, or of one
+partition.
+
+    $ cistern drain resume
+    $ cistern drain resume mqtt/3
+`
+
+func pauseCommand(name, help string, on bool) *cobra.Command {
+	return gatewayCommand(&cobra.Command{
+		Use:   name + " [STREAM[/PARTITION]]",
+		Short: name + " the drain of all partitions, of a stream, or of one",
+		Long:  help,
+		Args:  arguments(0, 1, "one STREAM or STREAM/PARTITION at most"),
+	}, func(c *cobra.Command, client *status.Client, args []string) error {
+		stream, partition, err := parseSelection(args)
+		if err != nil {
+			return err
+		}
+		a, err := status.PauseDrain.Send(c.Context(), client, status.PauseOrder{Stream: stream, Partition: partition, On: on})
+		if err != nil {
+			return err
+		}
+		if len(a.Done) > 0 {
+			if err := printf(c, "%sd: %s\n", name, strings.Join(a.Done, ", ")); err != nil {
+				return err
+			}
+		}
+		return checkFailed(a.Elsewhere, name)
+	})
+}
+
+// orderAgain is the hint if some gateways did not take an order.
+const orderAgain = "when they are in touch again, repeat the command"
+
+// checkFailed returns an error that names the partitions that could not be paused or resumed, or nil
+// without any.
+func checkFailed(failed []status.DrainedAt, command string) error {
+	if len(failed) == 0 {
+		return nil
+	}
+	var reasons human.Groups
+	for _, f := range failed {
+		reason := "sent by " + cmp.Or(f.Gateway, "no gateway now")
+		if f.Error != "" {
+			reason += ": " + f.Error
+		}
+		reasons.Add(f.Partition, reason)
+	}
+	var all []string
+	for reason, partitions := range reasons.All() {
+		all = append(all, fmt.Sprintf("%s (%s)", strings.Join(partitions, ", "), reason))
+	}
+	return withHint(errors.New("not "+command+"d: "+strings.Join(all, "; ")), orderAgain)
+}

@@ -1,0 +1,250 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os/signal"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/config"
+	"cistern/agent/status"
+	"cistern/gossip/base/human"
+)
+
+const drainReplayHelp = `Replay sends stored records upstream again, to the same topics and partitions
+and in their order. Keys, payloads, headers and timestamps stay the same. A new
+header, cistern.replayed, has the id of the replay. Devices get none of them.
+
+    $ cistern drain replay --since 6h
+    $ cistern drain replay --since '2026-03-01 08:00' --until 2026-03-02
+    $ cistern drain replay --since beginning --stream mqtt
+
+A TIME is an age (90m, 7d), a local date and time as "cistern tail" prints it,
+an RFC 3339 time, milliseconds since 1970, or "now". Records are selected by
+their timestamps. Those that are still in the backlog are left to the drain.
+
+If retention has deleted a part of the range, replay sends nothing, and names
+what is stored. On a site it covers all partitions, whichever gateway has them.
+It shares the uplink's limits with the drain, and waits while the uplink is down
+or the drain is paused.
+
+The replay runs as long as this command does. After Ctrl-C or a restart of a
+gateway, the same command begins a new replay and sends the whole range again.
+The exit status is 0 only if no record of the range failed.
+`
+
+// replayFlags holds the flags of `cistern drain replay`.
+type replayFlags struct {
+	since, until string
+	streams      []string
+	json         bool
+	request      status.ReplayRequest
+}
+
+func newDrainReplay() *cobra.Command {
+	var f replayFlags
+	c := gatewayCommand(&cobra.Command{
+		Use:     "replay --since TIME",
+		Short:   "send stored records upstream again",
+		Long:    drainReplayHelp,
+		Args:    arguments(0, 0, "no arguments; name a stream with --stream"),
+		PreRunE: func(*cobra.Command, []string) error { return f.check(time.Now()) },
+	}, f.run)
+	c.Flags().StringVar(&f.since, "since", "", "the earliest `TIME` to replay, or beginning")
+	c.Flags().StringVar(&f.until, "until", "", "stop before this `TIME` (default: no limit)")
+	c.Flags().StringArrayVar(&f.streams, "stream", nil, "replay only this `STREAM`")
+	c.Flags().BoolVar(&f.request.Force, "force", false, "even if a part of the range was deleted")
+	takeBool(c, "json", &f.json)
+	return c
+}
+
+const timeHint = `times look like 90m, 7d, 2026-03-01, "2026-03-01 08:00" or 2026-03-01T08:00:00Z`
+
+func (f *replayFlags) check(now time.Time) error {
+	r, ok := &f.request, true
+	if len(f.streams) > 1 {
+		return usageError("run one replay for each stream, or remove --stream to replay all", "--stream can be given only once")
+	}
+	r.Stream = cmp.Or(f.streams...)
+	if f.since == "" {
+		return usageError(timeHint+"; --since beginning replays all that is stored", "--since is missing")
+	}
+	if f.since != "beginning" {
+		if r.Since, ok = parseTime(f.since, now); !ok {
+			return usageError(timeHint, "--since is %q, which is not a time", f.since)
+		}
+	}
+	if f.until == "" {
+		return nil
+	}
+	if r.Until, ok = parseTime(f.until, now); !ok {
+		return usageError(timeHint, "--until is %q, which is not a time", f.until)
+	}
+	if !r.Until.After(r.Since) {
+		return usageError("the range ends before --until", "--until (%s) is not after --since (%s)", formatTime(r.Until), formatTime(r.Since))
+	}
+	return nil
+}
+
+// parseTime parses "now", an age before now, a date with an optional time and zone, or a Unix time in seconds or milliseconds.
+// The default zone is that of now.
+func parseTime(s string, now time.Time) (t time.Time, ok bool) {
+	if s == "now" {
+		return now, true
+	}
+	if n, err := strconv.ParseUint(s, 10, 63); err == nil {
+		if len(s) == len("1700000000") {
+			return time.Unix(int64(n), 0), true
+		}
+		return time.UnixMilli(int64(n)), len(s) == len("1700000000000") // other numbers are more likely offsets, or lack a unit
+	}
+	if age, err := config.ParseDuration(s); err == nil {
+		return now.Add(-age), true
+	}
+	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
+		if t, err := time.ParseInLocation(layout, strings.Replace(s, " ", "T", 1), now.Location()); err == nil {
+			return t, true
+		}
+	}
+	return t, false
+}
+
+// replayResult is the output of --json.
+type replayResult struct {
+	status.ReplayProgress
+	Complete bool   `json:"complete"`
+	Error    string `json:"error,omitempty"` // why the replay ended early
+}
+
+func (f *replayFlags) run(c *cobra.Command, client *status.Client, _ []string) error {
+	meter := replayMeter{out: c.ErrOrStderr(), terminal: onTerminal(c.ErrOrStderr())}
+	ctx := c.Context()
+	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
+		var stop func()
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP) // so that the result is printed when the session ends
+		defer stop()
+	}
+	var result replayResult
+	err := client.Replay(ctx, f.request, func(p status.ReplayProgress) {
+		result.ReplayProgress = p
+		meter.show(&p, time.Now())
+	})
+	meter.clear()
+	if err != nil && ctx.Err() != nil {
+		err = errors.New("interrupted")
+	}
+	if result.ID == "" || err != nil && result.Records == 0 { // nothing was sent
+		return err
+	}
+	result.Complete = err == nil && len(result.Problems) == 0
+	if err != nil {
+		result.Error = err.Error()
+	}
+	if err := printResult(c, &result, showReplay); err != nil {
+		return err
+	}
+	const again = "the same command begins a new replay, which also sends the records of this one again"
+	switch {
+	case err != nil:
+		return withHint(fmt.Errorf("the replay is incomplete: %w; more records than reported may have arrived", err), again)
+	case !result.Complete:
+		return withHint(errors.New("the replay is incomplete"), again)
+	}
+	return nil
+}
+
+func showReplay(b *strings.Builder, _ colors, r *replayResult) {
+	records := human.Plural(r.Records, "record")
+	if r.Sent != r.Records {
+		records = human.Count(r.Sent) + " of " + records
+	}
+	fmt.Fprintf(b, "replayed %s, with the header cistern.replayed=%s\n", records, r.ID)
+	for _, note := range []struct {
+		count int64
+		text  string
+	}{
+		{r.Backlog, "left to the drain: %s of the range, still in the backlog"},
+		{r.Undated, "not replayed: %s from before the clock was set; --since beginning includes these"},
+		{r.Retimed, "new timestamps: %s, since the topic would not keep their own; the header cistern.time has the original"},
+		{r.Orphaned, "from orphaned logs: %s; if several gateways kept a copy, each one is sent"},
+	} {
+		if note.count > 0 {
+			fmt.Fprintf(b, note.text+"\n", human.Plural(note.count, "record"))
+		}
+	}
+	if r.PossibleDuplicates {
+		b.WriteString("possible duplicates: some records were sent again after a failure, and the upstream may already have had them\n")
+	}
+	for _, problem := range r.Problems {
+		fmt.Fprintf(b, "failed: %s\n", printable(problem))
+	}
+}
+
+// replayMeter shows the progress of a replay: as a bar on a terminal, otherwise as a line from time to time.
+type replayMeter struct {
+	out      io.Writer
+	terminal bool
+
+	waiting  string    // the last reason that was printed
+	lastLine time.Time // without a terminal
+	began    time.Time // when the first records had been sent
+	atBegin  int64     // their number
+}
+
+const (
+	barWidth          = 20
+	meterLineInterval = 10 * time.Second
+)
+
+func (m *replayMeter) show(p *status.ReplayProgress, now time.Time) {
+	if p.Waiting != m.waiting && p.Waiting != "" {
+		m.clear()
+		writeLine(m.out, "waiting: %s", printable(p.Waiting))
+	}
+	m.waiting = p.Waiting
+	if m.lastLine.IsZero() {
+		m.lastLine = now
+	}
+	text, percent := m.describe(p, now)
+	switch filled := barWidth * percent / 100; {
+	case m.terminal:
+		fmt.Fprintf(m.out, "\r[%s%s] %s\x1b[K", strings.Repeat("#", filled), strings.Repeat("-", barWidth-filled), text)
+	case now.Sub(m.lastLine) >= meterLineInterval:
+		m.lastLine = now
+		fmt.Fprintln(m.out, text)
+	}
+}
+
+func (m *replayMeter) describe(p *status.ReplayProgress, now time.Time) (text string, percent int) {
+	if p.Searching {
+		return fmt.Sprintf("searching: %s so far", human.Plural(p.Records, "record")), 0
+	}
+	done := min(max(0, p.Sent+p.Rejected+p.Missing), p.Records)
+	percent = int(min(100, max(0, 100*done/max(1, p.Records))))
+	text = fmt.Sprintf("%d %%, %s of %s", percent, human.Count(done), human.Plural(p.Records, "record"))
+	switch {
+	case p.Waiting != "":
+		m.began = time.Time{} // the pause says nothing about the rate
+		text += ", waiting"
+	case m.began.IsZero() && done > 0:
+		m.began, m.atBegin = now, done
+	case done > m.atBegin && done < p.Records:
+		left := float64(now.Sub(m.began)) * float64(p.Records-done) / float64(done-m.atBegin)
+		text += ", " + human.Age(time.Duration(left)) + " left"
+	}
+	return text, percent
+}
+
+// clear removes the bar from a terminal.
+func (m *replayMeter) clear() {
+	if m.terminal {
+		fmt.Fprint(m.out, "\r\x1b[K")
+	}
+}

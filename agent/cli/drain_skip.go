@@ -1,0 +1,126 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/status"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+)
+
+const drainSkipHelp = `Skip gives up waiting records of a partition: those below an offset, or all
+that are confirmed now. The gateway will never send them to the centre. They
+stay on flash until retention deletes them; until then "cistern export --from"
+can export them.
+
+    $ cistern drain skip mqtt/3 --to 4711
+    $ cistern drain skip mqtt/3 --to end --why 'test data of the installation'
+
+Skip shows the offsets and times of the records, and asks for confirmation.
+
+Skip also deletes all records in this gateway's quarantine:
+
+    $ cistern drain skip cistern.quarantine --to end
+`
+
+func newDrainSkip() *cobra.Command {
+	var to string
+	o := status.SkipOrder{}
+	c := gatewayCommand(&cobra.Command{
+		Use:   "skip STREAM/PARTITION --to OFFSET|end",
+		Short: "give up waiting records",
+		Long:  drainSkipHelp,
+		Args:  arguments(1, 1, "one STREAM/PARTITION"),
+	}, func(c *cobra.Command, client *status.Client, args []string) error {
+		if strings.TrimSuffix(args[0], "/0") == metadata.QuarantineStream {
+			if to != "end" {
+				return usageError("add --to end", "quarantined records can only be deleted all at once")
+			}
+			return skipQuarantined(c, client, o)
+		}
+		id, err := parsePartition(args[0])
+		if err != nil {
+			return err
+		}
+		o.Stream, o.Partition = id.Stream, id.Partition
+		if o.To, err = parseSkipTo(to); err != nil {
+			return err
+		}
+		return skip(c, client, id, o)
+	})
+	c.Flags().StringVar(&to, "to", "", "skip the records below this `OFFSET`, or end")
+	c.Flags().StringVar(&o.Why, "why", "by the operator", "a `TEXT` for the log")
+	return withYes(c)
+}
+
+func parseSkipTo(s string) (int64, error) {
+	if s == "end" {
+		return status.SkipToEnd, nil
+	}
+	n, err := parseOffset(s)
+	if err != nil {
+		return 0, usageError("--to 4711 skips the records below offset 4711, --to end all confirmed records", "--to is %q; allowed are offsets, and end", s)
+	}
+	return n, nil
+}
+
+// skip shows the records that would be given up, asks for confirmation, and skips exactly these.
+func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o status.SkipOrder) error {
+	preview := o
+	preview.Try = true
+	a, err := status.SkipDrain.Send(c.Context(), client, preview)
+	if err != nil {
+		return err
+	}
+	if a.Records <= 0 {
+		return withHint(fmt.Errorf("there is nothing to skip in %s: the drain is at offset %d", id, a.First), "`cistern drain --wide` shows the next offset of each partition")
+	}
+	writeLine(c.ErrOrStderr(), "%s: %s will never reach the centre from this gateway. They stay on flash until retention deletes them.", id, describeRange(&a))
+	if err := confirm(c, id.String()); err != nil {
+		return err
+	}
+	o.To = a.Next // not more than was shown
+	done, err := status.SkipDrain.Send(c.Context(), client, o)
+	if err != nil {
+		return err
+	}
+	return printf(c, "skipped %s of %s; the drain continues at offset %d\n", human.Plural(done.Records, "record"), id, done.Next)
+}
+
+// skipQuarantined is skip for the quarantine.
+func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder) error {
+	o.Stream, o.Try = metadata.QuarantineStream, true
+	a, err := status.SkipDrain.Send(c.Context(), client, o)
+	if err != nil {
+		return err
+	}
+	if a.Records > 0 {
+		writeLine(c.ErrOrStderr(), "%s will be deleted, and never reach the centre.", human.Plural(a.Records, "quarantined record"))
+		if err := confirm(c, o.Stream); err != nil {
+			return err
+		}
+		o.To, o.Try = a.Next, false // not more than was shown
+		if a, err = status.SkipDrain.Send(c.Context(), client, o); err != nil {
+			return err
+		}
+	}
+	return writeLine(c.OutOrStdout(), "deleted %s", human.Plural(a.Records, "quarantined record"))
+}
+
+// describeRange describes a range of records: their number, offsets and times.
+func describeRange(a *status.SkipAnswer) string {
+	s := fmt.Sprintf("%s, offsets %d to %d", human.Plural(a.Records, "record"), a.First, a.Next-1)
+	if !a.FirstTime.IsZero() {
+		s += ", from " + formatTime(a.FirstTime)
+	}
+	if !a.LastTime.IsZero() {
+		s += " to " + formatTime(a.LastTime)
+	}
+	return s
+}
+
+func formatTime(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05") }

@@ -1,0 +1,135 @@
+package cli
+
+import (
+	"bytes"
+	"encoding/json"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/pace"
+	"cistern/gossip/base/await"
+)
+
+// draining returns the status of a gateway that drains one of two partitions. Gateway b leads the
+// other, and gateway c drains it.
+func draining() *status.Document {
+	here := drain.PartitionStatus{State: drain.StateDraining, Throughput: drain.Throughput{RecordsPerSecond: 100, BytesPerSecond: 10_000}}
+	d := &status.Document{Site: &status.Site{}, Uplink: drain.Uplink{State: drain.UplinkUp, Throughput: here.Throughput},
+		Streams: []status.Stream{{Name: "mqtt", Partitions: []status.Partition{
+			{PartitionStatus: here, Replication: status.Replication{Role: status.RoleLeader, Leader: "a"}, Backlog: status.Backlog{Records: 9900, Bytes: 990_000, OldestSeconds: 90}},
+			{Partition: 1, PartitionStatus: drain.PartitionStatus{Cursor: -1}, Replication: status.Replication{Role: status.RoleFollower, Leader: "b", Drainer: "c"}, Backlog: status.Backlog{Records: 7}},
+		}}}}
+	d.Complete()
+	return d
+}
+
+func TestDrainOutput(t *testing.T) {
+	d := draining()
+	v := drainView{watch: true}
+	var screen, piped, lines bytes.Buffer
+	await.NoError(t, v.show(&screen, d, true))
+	for _, want := range []string{
+		`^\x1b\[H`, `waiting  9,900 records, 967K; 100 records/s, 9\.8K/s; done in 1m\x1b\[K\r\n`,
+		`mqtt/0 .* 100 +9\.8K +1m +draining`, `mqtt/1 .* at c`, `\x1b\[J$`,
+	} {
+		if !regexp.MustCompile(want).MatchString(screen.String()) {
+			t.Errorf("no %q in\n%q", want, screen.String())
+		}
+	}
+	await.NoError(t, v.show(&piped, d, false))
+	if s := piped.String(); strings.ContainsRune(s, '\x1b') || strings.Count(s, "\n") != 1 || !strings.Contains(s, "waiting 9,900 records, 967K; 100 records/s, 9.8K/s; done in 1m") {
+		t.Errorf("without a terminal: got %q, want one line with the backlog", s)
+	}
+	v.json = true
+	await.NoError(t, v.show(&lines, d, false))
+	var out drainJSON
+	if err := json.Unmarshal(lines.Bytes(), &out); err != nil || out.Left != 9900 || out.SecondsLeft == nil || *out.SecondsLeft != 99 || strings.Count(lines.String(), "\n") != 1 {
+		t.Errorf("JSON: got %+v, %v; want one line with 9900 records and 99 s left", out, err)
+	}
+	if p := out.Partitions[0]; !p.Here || p.Stream != "mqtt" || p.State != "draining" || p.Left != 9900 || out.Partitions[1].Here {
+		t.Errorf("partitions in JSON: got %+v, want only the first one drained here", out.Partitions)
+	}
+}
+
+func TestTimeLeft(t *testing.T) {
+	d := draining()
+	p := &d.Streams[0].Partitions[0]
+	p.State = drain.StatePaused
+	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
+		t.Errorf("paused drain, with the mean rate of the last seconds: got %q, want %q", got, want)
+	}
+	p.State, p.Behind = drain.StateDraining, &drain.Behind{}
+	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
+		t.Errorf("growing backlog: got %q, want %q", got, want)
+	}
+	p.Behind, d.Uplink.Throughput = nil, drain.Throughput{}
+	if got, want := drainBacklogLine(d), "9,900 records, 967K; 0 records/s"; got != want {
+		t.Errorf("stalled drain: got %q, want %q", got, want)
+	}
+	d.Streams[0].Partitions[0].Backlog.Records = 0
+	if got := drainBacklogLine(d); got != "none" {
+		t.Errorf("empty backlog: got %q, want none", got)
+	}
+	if err := checkOtherDrainers(d); err == nil || !strings.Contains(err.Error(), "mqtt/1 is drained by c") {
+		t.Errorf("got %v, want an error that names gateway c", err)
+	}
+	d.Streams[0].Partitions = d.Streams[0].Partitions[:1]
+	if err := checkOtherDrainers(d); err != nil {
+		t.Errorf("without partitions of others: got %v, want nil", err)
+	}
+}
+
+func TestPacingLine(t *testing.T) {
+	now := time.Date(2026, 5, 4, 12, 0, 0, 0, time.Local)
+	for want, p := range map[string]pace.Status{
+		"none":                                 {Open: true},
+		"at most 1.0K/s":                       {Open: true, BytesPerSecond: 1024},
+		"1.0K of 2.0K today":                   {Open: true, DailyBytes: 2048, BytesToday: 1024},
+		"closed: x, opens in 2h0m (Mon 14:00)": {Why: "x", Until: now.Add(2 * time.Hour)},
+		"the clock was never set: the schedule is off, and a day is any 24 hours": {Open: true, ClockUnset: true},
+	} {
+		if got := pacingLine(&p, now); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+// An operator sees the records that the centre refuses, also after a kill, and deletes them.
+func TestQuarantineCommands(t *testing.T) {
+	address := startCentre(t)
+	client, err := kgo.NewClient(kgo.SeedBrokers(address))
+	await.NoError(t, err)
+	defer client.Close()
+	limit := []kadm.AlterConfig{{Name: "max.message.bytes", Value: new("10")}}
+	if _, err := kadm.NewClient(client).AlterTopicConfigs(await.Context(t), limit, "mqtt"); err != nil {
+		t.Fatal(err)
+	}
+	s := newScript(t)
+	s.write("up.toml", listener+uplinkTo(address))
+	s.run("quarantine", `start --config up.toml
+publish a/b one
+publish a/c two
+cistern drain --until-empty
+kill
+start --config up.toml
+cistern drain --until-empty
+cistern tail a/c --stream cistern.quarantine --from beginning --follow=false
+stdout '  a/c  refused: mqtt/0: MESSAGE_TOO_LARGE: .*  two$'
+! stdout a/b
+! cistern drain skip cistern.quarantine --to 1 --yes
+exit 2
+cistern drain skip cistern.quarantine --to end --yes
+stdout '^deleted 2 quarantined records$'
+cistern status
+! stdout QUARANTINED
+cistern drain retry
+stdout '^there are no quarantined records$'
+`)
+}

@@ -1,0 +1,434 @@
+package cli
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/admin/tail"
+	owner "cistern/agent/host/privdrop"
+	"cistern/agent/status"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+	"cistern/segstore/packed"
+	"cistern/segstore/segment"
+)
+
+const dumpHelp = `Dump prints the contents of journal files. Without an argument, or with a data
+folder, it lists the segments. With a segment it lists the commits and their
+batches. --records adds every record. --json prints an array of segments, or a
+line for each commit.
+
+    $ cistern dump
+    $ cistern dump /var/lib/cistern
+    $ cistern dump /var/lib/cistern/segments/00000002.seg --records
+
+On a site, "mqtt/0 (parked)" marks batches that this gateway stored while mqtt/0
+had no leader. They have offsets of their own. The leader may have received them
+since.
+
+Packed files are listed after the segments. They hold the compressed records of
+segments that were repacked. A patch is a packed file with records that this
+gateway's disk lost, and that were fetched from another gateway. Dump also
+prints packed files, and the files of an export:
+
+    $ cistern dump /var/lib/cistern/segments/00000000.pack --records
+    $ cistern dump plant-7/mqtt-0/00000000000000000000.log --json
+
+Dump changes nothing. The gateway may be running: its newest segment may then
+grow while dump reads it.
+`
+
+const (
+	segmentSuffix  = ".seg"
+	packSuffix     = ".pack"
+	patchSuffix    = ".patch" // of data format 1
+	exportedSuffix = ".log"
+)
+
+// dumper holds the output and the flags of one dump command.
+type dumper struct {
+	out     *bufio.Writer
+	colors  colors
+	json    bool
+	records bool
+}
+
+func newDump() *cobra.Command {
+	var d dumper
+	c := localCommand(&cobra.Command{
+		Use:   "dump [FILE|DIR]",
+		Short: "print the contents of journal files",
+		Long:  dumpHelp,
+		Args:  arguments(0, 1, "one FILE or DIR at most"),
+	}, func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
+		d.out, d.colors = bufio.NewWriter(c.OutOrStdout()), newColors(c.OutOrStdout())
+		if err := d.run(c, gateway, args); err != nil {
+			return err
+		}
+		return d.out.Flush()
+	})
+	c.Flags().BoolVar(&d.records, "records", false, "print every record")
+	takeBool(c, "json", &d.json)
+	return c
+}
+
+// openStore opens a store for reading: the folder in args, or else the one that the flags name.
+func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, error) {
+	dir := ""
+	if len(args) > 0 {
+		dir = args[0]
+		if err := owner.Find(dir).EnterDir(dir); err != nil {
+			return nil, "", err
+		}
+	} else {
+		c, err := f.loadExisting()
+		if err != nil {
+			return nil, "", err
+		}
+		dir = c.Gateway.Data
+	}
+	n, err := segstore.Inspect(dir)
+	if err != nil {
+		return nil, "", withHint(err, "name the gateway's data folder, or its configuration with --config")
+	}
+	return n, dir, nil
+}
+
+func (d *dumper) run(c *cobra.Command, gateway *gatewayFlags, args []string) error {
+	file := ""
+	if len(args) > 0 {
+		file = args[0]
+	}
+	if file != "" && *gateway != (gatewayFlags{}) {
+		return errNamedTwice(file)
+	}
+	if filepath.Ext(file) != "" {
+		if err := enterOwnerOf(file); err != nil {
+			return err
+		}
+		if d.records {
+			auditDump(c, file)
+		}
+	}
+	switch filepath.Ext(file) {
+	case exportedSuffix:
+		return d.printBatchFile(file)
+	case segmentSuffix:
+		return d.printSegment(file)
+	case packSuffix, patchSuffix:
+		return d.printPack(file)
+	}
+	n, dir, err := gateway.openStore(args)
+	if err != nil {
+		return err
+	}
+	if d.records {
+		auditDump(c, dir)
+	}
+	return d.printSegments(n, dir)
+}
+
+// enterOwnerOf gives up root's permissions if another user controls a file. Dump also reads the other files of its data directory.
+func enterOwnerOf(file string) error {
+	if info, err := os.Stat(file); err == nil && info.IsDir() {
+		return nil // see openStore
+	}
+	dir := filepath.Dir(file)
+	if filepath.Base(dir) == "segments" {
+		return owner.Find(filepath.Dir(dir)).EnterDir(filepath.Dir(dir))
+	}
+	return owner.FindService(file).EnterDir(dir)
+}
+
+// printSegments lists the segments and packed files of a store.
+func (d *dumper) printSegments(n *segstore.Inspector, dir string) error {
+	segments := n.Segments()
+	if d.json {
+		files := []any{}
+		for _, s := range segments {
+			files = append(files, s)
+		}
+		for _, p := range n.Packs() {
+			files = append(files, p)
+		}
+		return writeJSON(d.out, files)
+	}
+	var b strings.Builder
+	fmt.Fprintf(&b, "%s\n\n", filepath.Join(dir, "segments"))
+	t := table{left: []int{1, 2}}
+	t.row("FILE", "LANE", "STATE", "SEGMENT", "COMMITS", "SIZE")
+	for _, s := range segments {
+		commits := "-"
+		switch s.State {
+		case "sealed", "freed":
+			commits = fmt.Sprintf("%d to %d", s.FirstSeq, s.LastSeq)
+		case "open":
+			commits = fmt.Sprintf("from %d", s.FirstSeq)
+		}
+		t.row(s.File, orDash(s.Lane), s.State, idCell(s.ID), commits, human.Bytes(s.Bytes))
+	}
+	t.write(&b)
+	for _, s := range segments {
+		if s.Problem != "" {
+			writeLine(&b, "%s %s: %s", d.colors.red("damaged:"), s.File, s.Problem)
+		}
+	}
+	d.listPacks(&b, n)
+	if n.InUse {
+		b.WriteString("\nA gateway is running on this store.\n")
+	}
+	_, err := io.WriteString(d.out, b.String())
+	return err
+}
+
+// idCell returns the ID of a segment, or "-" if it has none.
+func idCell(n uint64) string {
+	if n == 0 {
+		return "-"
+	}
+	return fmt.Sprint(n)
+}
+
+// printSegment prints the commits of a segment file. The file has to be in its store, which names the
+// partitions.
+func (d *dumper) printSegment(file string) error {
+	if _, err := os.Stat(file); err != nil {
+		return withHint(err, "`cistern dump` lists the segments of a store")
+	}
+	n, err := segstore.Inspect(filepath.Dir(filepath.Dir(file)))
+	if err != nil {
+		return withHint(err, "a segment can only be read in its data folder: DATA/segments/NAME.seg")
+	}
+	for _, s := range n.Segments() {
+		if s.File != filepath.Base(file) {
+			continue
+		}
+		if s.Problem != "" {
+			return fmt.Errorf("%s: %s", s.File, s.Problem)
+		}
+		return d.printCommits(n, s)
+	}
+	return fmt.Errorf("%s does not belong to the store in its folder", file)
+}
+
+// commitJSON is one line of `cistern dump --json`.
+type commitJSON struct {
+	Commit   uint64      `json:"commit"`
+	Position int64       `json:"position"`
+	Bytes    uint32      `json:"bytes"`
+	Time     time.Time   `json:"time"`
+	Frames   []frameJSON `json:"frames"`
+}
+
+type frameJSON struct {
+	Type        string              `json:"type"`
+	Position    int64               `json:"position"`
+	Bytes       int                 `json:"bytes"`
+	Partition   string              `json:"partition,omitempty"`
+	FirstOffset *int64              `json:"first_offset,omitempty"`
+	LastOffset  *int64              `json:"last_offset,omitempty"`
+	LeaderEpoch *int32              `json:"leader_epoch,omitempty"`
+	Codec       string              `json:"codec,omitempty"`
+	Records     []status.TailRecord `json:"records,omitempty"`
+	Problem     string              `json:"problem,omitempty"`
+}
+
+// printCommits prints the commits of a segment. Damage is printed at its place, and returned as an
+// error at the end.
+func (d *dumper) printCommits(n *segstore.Inspector, s segstore.SegmentSummary) error {
+	names := n.Names()
+	var damage *segment.Damage
+	err := n.Walk(s.Slot, func(c segment.Commit) error {
+		out := commitJSON{c.Seq, c.Pos, c.Length, time.UnixMilli(c.WallMillis).UTC(), nil}
+		for _, f := range c.Frames {
+			out.Frames = append(out.Frames, d.convertFrame(names, f))
+		}
+		return d.printCommit(&out)
+	}, func(found *segment.Damage) {
+		damage = found
+		if !d.json {
+			writeLine(d.out, "%s %v", d.colors.red("damaged:"), found)
+		}
+	})
+	if err == nil && damage != nil {
+		err = &exitError{damage, "", exitDamaged}
+	}
+	return errors.Join(err, d.out.Flush())
+}
+
+func (d *dumper) printCommit(c *commitJSON) error {
+	if d.json {
+		return json.NewEncoder(d.out).Encode(c)
+	}
+	fmt.Fprintf(d.out, "commit %d at %d, %d bytes, %s\n", c.Commit, c.Position, c.Bytes, c.Time.Format("2006-01-02 15:04:05.000"))
+	for _, f := range c.Frames {
+		fmt.Fprintf(d.out, "  %-8s %6d bytes  %s\n", f.Type, f.Bytes, frameLine(&f))
+		if err := d.printRecords(f.Records); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *dumper) printRecords(records []status.TailRecord) error {
+	for i := range records {
+		fmt.Fprintf(d.out, "    %d  ", records[i].Offset)
+		if err := showRecord(d.out, d.colors, &records[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func frameLine(f *frameJSON) string {
+	switch {
+	case f.Problem != "":
+		return partitionTitle(f.Partition) + " " + f.Problem
+	case f.FirstOffset != nil && f.LastOffset != nil:
+		return fmt.Sprintf("%s offsets %d to %d, epoch %d, %s", partitionTitle(f.Partition), *f.FirstOffset, *f.LastOffset, *f.LeaderEpoch, f.Codec)
+	}
+	return partitionTitle(f.Partition)
+}
+
+// convertFrame converts one frame for the output.
+func (d *dumper) convertFrame(names map[uint32]metadata.PartitionID, f segment.Frame) frameJSON {
+	out := frameJSON{Type: f.Type.String(), Position: f.Pos, Bytes: len(f.Payload)}
+	switch f.Type {
+	case segment.FrameBatch, segment.FrameTruncate, segment.FrameRestart:
+		name, known := names[f.Partition]
+		out.Partition = name.String()
+		if !known {
+			out.Partition = fmt.Sprintf("partition number %d", f.Partition)
+		}
+		if f.Type == segment.FrameBatch {
+			d.describeBatch(&out, name, f.Payload)
+		}
+	}
+	return out
+}
+
+// describeBatch sets the fields of out that describe a batch, with its records if they are to be
+// printed.
+func (d *dumper) describeBatch(out *frameJSON, p metadata.PartitionID, b []byte) {
+	h, err := batch.Verify(b)
+	if err != nil {
+		out.Problem = err.Error()
+		return
+	}
+	out.FirstOffset, out.LastOffset, out.LeaderEpoch, out.Codec = &h.BaseOffset, new(h.LastOffset()), &h.LeaderEpoch, h.Codec().String()
+	if !d.records {
+		return
+	}
+	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
+		if err != nil {
+			out.Problem = err.Error()
+			return
+		}
+		out.Records = append(out.Records, *tail.Record(p, &r))
+	}
+}
+
+// batchFileMax is the largest file of batches in bytes. It is read into memory.
+const batchFileMax = 300 << 20
+
+// printBatchFile prints a file of exported batches.
+func (d *dumper) printBatchFile(file string) error {
+	info, err := os.Stat(file)
+	if err != nil {
+		return err
+	}
+	if info.Size() > batchFileMax {
+		return fmt.Errorf("%s has %d bytes; at most %d are allowed", file, info.Size(), batchFileMax)
+	}
+	b, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	// The folder of an exported file names the partition.
+	folder := filepath.Base(filepath.Dir(file))
+	number := strings.LastIndex(folder, "-") + 1
+	p, _ := parsePartition(folder[:max(0, number-1)] + "/" + folder[number:])
+	d.records = true
+	for len(b) > 0 {
+		one, rest, err := batch.Next(b)
+		if err != nil {
+			one, rest = b, nil // describeBatch sets the error
+		}
+		if err := d.printBatch(p, one); err != nil {
+			return err
+		}
+		b = rest
+	}
+	return nil
+}
+
+// listPacks lists the packed files of a store.
+func (d *dumper) listPacks(b *strings.Builder, n *segstore.Inspector) {
+	found := n.Packs()
+	if len(found) == 0 {
+		return
+	}
+	t := table{left: []int{1, 2}}
+	t.row("FILE", "PARTITION", "STATE", "OFFSETS", "UNPACKED", "SIZE")
+	for _, p := range found {
+		offsets, raw := "-", "-"
+		if p.Blocks > 0 {
+			offsets, raw = fmt.Sprintf("%d to %d", p.First, p.Last), human.Bytes(p.RawBytes)
+		}
+		t.row(p.File, orDash(partitionTitle(p.Partition)), p.State, offsets, raw, human.Bytes(p.Bytes))
+	}
+	b.WriteByte('\n')
+	t.write(b)
+	for _, p := range found {
+		if p.Problem != "" {
+			writeLine(b, "%s %s: %s", d.colors.red("damaged:"), p.File, p.Problem)
+		}
+	}
+}
+
+// printPack prints the intact batches of a packed file, and fails with the offsets of the others.
+func (d *dumper) printPack(file string) error {
+	if _, err := os.Stat(file); err != nil {
+		return withHint(err, "`cistern dump` lists the packed files of a store")
+	}
+	_, damage, err := segstore.WalkPack(file, func(block packed.Block, rest []byte) (err error) {
+		if !d.json {
+			fmt.Fprintf(d.out, "block at %d, offsets %d to %d, %d bytes, %d unpacked\n", block.Pos, block.First, block.Next-1, block.Len, block.RawLen)
+		}
+		for len(rest) > 0 && err == nil {
+			var one []byte
+			if one, rest, err = batch.Next(rest); err == nil {
+				err = d.printBatch(metadata.PartitionID{}, one)
+			}
+		}
+		return err
+	})
+	if errors.Is(err, packed.ErrDamaged) {
+		damage, err = append(damage, err), nil
+	}
+	if err = errors.Join(err, d.out.Flush()); err == nil && len(damage) > 0 {
+		return &exitError{fmt.Errorf("%s: %w", file, errors.Join(damage...)), "`cistern check` shows whether other files have these records", exitDamaged}
+	}
+	return err
+}
+
+func (d *dumper) printBatch(p metadata.PartitionID, b []byte) error {
+	f := &frameJSON{Type: "batch", Bytes: len(b)}
+	d.describeBatch(f, p, b)
+	if d.json {
+		return json.NewEncoder(d.out).Encode(f)
+	}
+	fmt.Fprintf(d.out, "batch, %d bytes %s\n", f.Bytes, frameLine(f))
+	return d.printRecords(f.Records)
+}

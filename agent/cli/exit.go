@@ -1,0 +1,114 @@
+package cli
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+
+	"cistern/agent/config"
+	"cistern/agent/status"
+	port "cistern/gossip/transport"
+	"cistern/gossip/transport/sitekey"
+	"cistern/segstore"
+)
+
+// Exit codes. `cistern help` documents them.
+const (
+	exitOK         = 0
+	exitFailed     = 1
+	exitUsage      = 2 // wrong flags, arguments or configuration
+	exitNotRunning = 3
+	exitDamaged    = 4 // check found damage
+	exitRefused    = 5 // a command has expired, or was rejected
+	exitWaiting    = 6 // a command has no result yet
+	exitUpstream   = 7 // check found that the upstream does not work
+	exitUnknown    = 8 // a command may have reached its device, or not
+
+	exitNoRestart = 78 // only of the service: RestartPreventExitStatus in its unit
+)
+
+// remoteHint names at once everything that a command needs on another machine than the gateway.
+const remoteHint = "for a gateway on another machine add --gateway HOST --key-file site.key, with a copy of its " + config.PackageFolder + "/site.key. " +
+	"Changes also need the operator's key from `cistern site init`: --operator-key FILE"
+
+// exitError is an error with an exit code, and a hint for the operator.
+type exitError struct {
+	err  error
+	hint string
+	code int
+}
+
+func (e *exitError) Error() string { return e.err.Error() }
+func (e *exitError) Unwrap() error { return e.err }
+
+// usageError returns an error in the command line or the configuration.
+func usageError(hint, problem string, args ...any) error {
+	return &exitError{fmt.Errorf(problem, args...), hint, exitUsage}
+}
+
+// withHint adds a hint to an error.
+func withHint(err error, hint string) error {
+	return &exitError{err, hint, exitFailed}
+}
+
+// printError prints an error with its hint, and returns the exit code.
+func printError(w io.Writer, err error) int {
+	if err == nil {
+		return exitOK
+	}
+	f := &exitError{err: err, code: exitFailed}
+	if !errors.As(err, &f) || errors.As(err, new(*segstore.FormatError)) { // other hints are for a wrong folder
+		f = classify(err)
+	}
+	fmt.Fprintf(w, "cistern: %s\n", err)
+	if f.hint != "" {
+		fmt.Fprintf(w, "hint: %s\n", f.hint)
+	}
+	return f.code
+}
+
+// classify returns the exit code of an error, and a hint if it is a known one.
+func classify(err error) *exitError {
+	var wrong config.Errors
+	var obstacle *config.StartError
+	var format *segstore.FormatError
+	switch {
+	case errors.As(err, &format) && format.Format < segstore.Format:
+		return &exitError{err, "nothing was changed. Update in steps: each version opens the data of the two before it", exitFailed}
+	case errors.As(err, &format):
+		return &exitError{err, "nothing was changed. Install that version again, or a later one", exitFailed}
+	case errors.As(err, &wrong):
+		return &exitError{err, "`cistern config --all` prints every key with its meaning, its default and the allowed values", exitUsage}
+	case errors.As(err, &obstacle):
+		return &exitError{err, obstacle.Cure, exitFailed}
+	case errors.Is(err, status.ErrNotRunning):
+		hint := "start one with `cistern run`, or name a running one with --data or --config"
+		if _, err := os.Stat(packagedConfig); err == nil {
+			hint = "`sudo systemctl start cistern` starts the installed gateway, `journalctl -u cistern` shows why it ended; name another gateway with --data or --config"
+		}
+		return &exitError{err, hint + "\nhint: " + remoteHint, exitNotRunning}
+	case errors.Is(err, status.ErrUnreachable):
+		return &exitError{err, "check that this gateway is on, its address, and whether a firewall lets you reach the port; " +
+			"`cistern site` at another gateway shows whether it is alive", exitNotRunning}
+	case errors.Is(err, sitekey.ErrKeysDiffer):
+		return &exitError{err, "the file in --key-file has no key of this site, or an old one: copy it from a gateway that runs", exitFailed}
+	case errors.Is(err, status.ErrNoUplink):
+		return &exitError{err, "configure one in [uplink], or carry the records by hand with `cistern export`", exitFailed}
+	case errors.Is(err, port.ErrUnknownProtocol):
+		return &exitError{err, "that gateway is still starting, or its version has no remote commands", exitFailed}
+	case errors.As(err, new(tls.RecordHeaderError)):
+		return &exitError{err, "this is not the site port of a gateway; use the port of listen in [site] of its configuration", exitFailed}
+	case errors.Is(err, status.ErrHungUp):
+		return &exitError{err, "try again in a moment; --gateway needs the port of listen in [site]", exitFailed}
+	case errors.Is(err, config.ErrNoFile):
+		return &exitError{err, "`cistern config > FILE` writes a new one", exitFailed}
+	case errors.Is(err, fs.ErrPermission):
+		return &exitError{err, permissionHint(err), exitFailed}
+	case errors.Is(err, status.ErrNoSite):
+		return &exitError{err, "`cistern site init` creates a site", exitFailed}
+	}
+	return &exitError{err: err, code: exitFailed}
+}

@@ -1,0 +1,300 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"regexp"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	login "cistern/agent/admin/basicauth"
+	page "cistern/agent/admin/webui"
+	"cistern/agent/config"
+	"cistern/agent/fleet"
+	centre "cistern/agent/uplink"
+	"cistern/bridge/kafka"
+	"cistern/bridge/netutil/admission"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+)
+
+const fleetHelp = `Fleet shows all gateways of all sites. It reads their reports from the topic
+cistern.status of the central Kafka cluster, and needs no other right than to
+read this topic.
+
+    $ cistern fleet --brokers kafka.example.com:9092
+    $ cistern fleet --config fleet.toml --watch
+
+The first line is the verdict. Problems follow, each with its cure, and then a
+row for each site, those with problems first. --site NAME shows the gateways of
+one site, --wide those of all sites.
+
+--config names a file with the section [uplink.kafka], as gateways have it.
+It may have [uplink.proxy] too, for a proxy with a login.
+Without --brokers and --config, the configuration of this machine's gateway is
+used.
+
+--watch repeats the output until Ctrl-C or q. --json prints everything for
+scripts, with --watch one line each time:
+
+    $ cistern fleet --json | jq -e .summary.well
+
+--serve shows the same as a web page:
+
+    $ cistern fleet --config fleet.toml --serve localhost:8080
+
+Other machines can reach the page only with a login. This needs a certificate
+and a file with users:
+
+    $ cistern user add anna --file users
+    $ cistern fleet --config fleet.toml --serve 0.0.0.0:8443 --cert-file fleet.pem --cert-key fleet.key --users-file users
+`
+
+// fleetCommand holds the flags of `cistern fleet`.
+type fleetCommand struct {
+	centre centreFlags
+
+	topic, site       string
+	json, wide, watch bool
+
+	serve string      // address of the web page
+	hosts []string    // further names of serve
+	login login.Files // for the web page
+}
+
+func newFleet() *cobra.Command {
+	var f fleetCommand
+	c := &cobra.Command{
+		Use:   "fleet",
+		Short: "show all gateways of all sites, from the centre",
+		Long:  fleetHelp,
+		Args:  arguments(0, 0, "no arguments"),
+		RunE:  func(c *cobra.Command, _ []string) error { return f.run(c) },
+	}
+	f.centre.add(c)
+	flags := c.Flags()
+	flags.StringVar(&f.topic, "topic", metadata.StatusStream, "the `NAME` of the topic")
+	flags.StringVar(&f.site, "site", "", "show only the site with this `NAME`")
+	flags.BoolVar(&f.watch, "watch", false, "repeat the output")
+	flags.BoolVar(&f.json, "json", false, "print everything as JSON")
+	wideFlag(c, &f.wide)
+	flags.StringVar(&f.serve, "serve", "", "serve the web page at this `ADDRESS`")
+	flags.StringSliceVar(&f.hosts, "hosts", nil, "the page's `NAMES` besides localhost, as for a proxy")
+	flags.StringVar(&f.login.CertFile, "cert-file", "", "the `FILE` with the page's certificate")
+	flags.StringVar(&f.login.KeyFile, "cert-key", "", "the `FILE` with the certificate's key")
+	flags.StringVar(&f.login.PasswordFile, "users-file", "", "the `FILE` with the page's users")
+	return c
+}
+
+func (f *fleetCommand) run(c *cobra.Command) error {
+	client, err := f.client()
+	if err != nil {
+		return err
+	}
+	r := fleet.NewReader(client, f.topic, f.site)
+	defer r.Close()
+	if err := r.Load(c.Context()); err != nil && !f.waits(err) {
+		return fleetError(err)
+	}
+	if f.serve != "" {
+		return f.servePage(c, r)
+	}
+	if f.watch {
+		return f.repeat(c, r)
+	}
+	v, err := r.View(c.Context(), "")
+	if err != nil {
+		return err
+	}
+	if f.site != "" && len(v.Gateways) == 0 {
+		return withHint(fmt.Errorf("no gateway of a site %q has reported", f.site), "`cistern fleet` without --site shows the names of all sites")
+	}
+	return f.show(c.OutOrStdout(), &v, false)
+}
+
+// waits reports whether the command goes on in spite of err: it can wait for the first report.
+func (f *fleetCommand) waits(err error) bool {
+	return (f.watch || f.serve != "") && errors.Is(err, fleet.ErrNoTopic)
+}
+
+// fleetError adds the cure to an error of a Reader.
+func fleetError(err error) error {
+	if e, ok := errors.AsType[*fleet.Error](err); ok {
+		return withHint(err, e.Cure)
+	}
+	return err
+}
+
+// client returns the settings of the connections to the centre.
+func (f *fleetCommand) client() (kafka.Config, error) {
+	c, err := f.centre.find(func(file, site string) (c config.Config, err error) {
+		c.Uplink, err = config.LoadKafka(file, site)
+		return c, err
+	})
+	if err != nil {
+		return kafka.Config{}, err
+	}
+	client, err := centre.KafkaClient(&c.Uplink, "fleet")
+	if err != nil {
+		return client, usageError("", "%w", err)
+	}
+	return client, nil
+}
+
+// pipeInterval is the interval of --watch if the output is no terminal.
+const pipeInterval = 10 * time.Second
+
+// repeat prints the view again and again, until ctx ends or the user presses q.
+func (f *fleetCommand) repeat(c *cobra.Command, r *fleet.Reader) error {
+	var follower sync.WaitGroup
+	defer follower.Wait()
+	ctx, cancel := context.WithCancel(c.Context())
+	defer cancel()
+	follower.Go(func() { r.Follow(ctx) })
+
+	out, interval := c.OutOrStdout(), pipeInterval
+	screen := onTerminal(out) && !f.json
+	if screen {
+		interval = watchInterval
+		defer quitOnKey(c.InOrStdin(), cancel)()
+	}
+	for {
+		v, err := r.View(ctx, "")
+		if err == nil {
+			err = f.show(out, &v, screen)
+		}
+		if err != nil {
+			return err
+		}
+		if retry.Sleep(ctx, interval) != nil {
+			return nil
+		}
+	}
+}
+
+// ctrlC is the byte that a terminal in raw mode sends in place of SIGINT.
+const ctrlC = 3
+
+// quitOnKey calls quit when the user presses q or Ctrl-C. It returns a function that restores the terminal.
+func quitOnKey(in io.Reader, quit func()) (restore func()) {
+	f, isFile := in.(*os.File)
+	if !isFile {
+		return func() {}
+	}
+	fd := int(f.Fd())
+	before, err := term.MakeRaw(fd)
+	if err != nil { // not a terminal
+		return func() {}
+	}
+	go func() {
+		for key := make([]byte, 1); ; {
+			if _, err := f.Read(key); err != nil || key[0] == 'q' || key[0] == ctrlC {
+				quit()
+				return
+			}
+		}
+	}()
+	return func() { _ = term.Restore(fd, before) }
+}
+
+// show prints the view. With screen, it overwrites the terminal.
+func (f *fleetCommand) show(w io.Writer, v *fleet.View, screen bool) error {
+	switch {
+	case f.json && f.watch:
+		return json.NewEncoder(w).Encode(v)
+	case f.json:
+		return writeJSON(w, v)
+	case f.watch && !screen: // one line each time
+		_, err := fmt.Fprintf(w, "%s  %s\n", v.Time.Local().Format(time.TimeOnly), printable(v.Summary.Text))
+		return err
+	}
+	var b strings.Builder
+	showFleet(&b, newColors(w), v, f.wide)
+	if screen {
+		width, height, _ := term.GetSize(int(unwrap(w).(*os.File).Fd())) // 0 if they are unknown
+		return redraw(w, firstLines(b.String(), height, width))
+	}
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+// headerTimeout is the time limit for the header of a browser's request.
+const headerTimeout = 10 * time.Second
+
+// withMetrics adds /metrics to the page.
+func withMetrics(r *fleet.Reader, page http.Handler) http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("/", page)
+	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, request *http.Request) {
+		v, err := r.View(request.Context(), "")
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+		v.WriteMetrics(w)
+	})
+	return mux
+}
+
+// servePage serves the web page until Ctrl-C.
+func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
+	l, err := net.Listen("tcp", f.serve)
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	server := http.Server{Handler: withMetrics(r, page.Handler(r)), ReadHeaderTimeout: headerTimeout}
+	url := "http://" + l.Addr().String()
+	switch isLocal := l.Addr().(*net.TCPAddr).IP.IsLoopback(); {
+	case f.login != login.Files{}:
+		guard, err := login.Open(f.login)
+		if err != nil {
+			return usageError("the page needs --cert-file, --cert-key and --users-file", "%w", err)
+		}
+		l, url = guard.Protect(&server, l), "https://"+l.Addr().String()
+	case !isLocal:
+		return usageError("name --cert-file, --cert-key and --users-file, or serve the page at localhost:8080", "other machines can reach %s, so the page needs a login there", f.serve)
+	default:
+		log := slog.New(slog.NewTextHandler(c.ErrOrStderr(), nil))
+		server.Handler = admission.Hosts{Address: l.Addr().String(), Names: f.hosts}.Protect(server.Handler, "--hosts", log)
+	}
+	ctx, cancel := context.WithCancel(c.Context())
+	defer cancel()
+	context.AfterFunc(ctx, func() { server.Close() })
+	go r.Follow(ctx)
+	fmt.Fprintf(c.OutOrStdout(), "Open %s in a browser. Ctrl-C ends this program.\n", url)
+	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		return err
+	}
+	return nil
+}
+
+// escapes matches the control sequences for colours.
+var escapes = regexp.MustCompile("\x1b\\[[0-9;]*m")
+
+// firstLines returns as many lines of text as fit on a terminal of this size. A size of 0 is unknown.
+func firstLines(text string, height, width int) string {
+	lines := strings.SplitAfter(text, "\n")
+	rows := 2 // for the cursor, and the last line
+	for i, line := range lines {
+		rows += max(0, utf8.RuneCountInString(escapes.ReplaceAllString(line, ""))-2)/max(1, width) + 1
+		if left := len(lines) - i; height > 0 && width > 0 && rows > height && left > 2 {
+			return strings.Join(lines[:i], "") + fmt.Sprintf("and %s: make the window larger, or choose a site with --site\n", human.Plural(left-1, "more line"))
+		}
+	}
+	return text
+}

@@ -1,0 +1,223 @@
+package cli
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"encoding/binary"
+	"errors"
+	"flag"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	mqtt "github.com/eclipse/paho.mqtt.golang"
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/gossip/base/await"
+	"cistern/segstore"
+)
+
+// testdata/folders has the folders of gateways as releases have written them. To add those of a release:
+//
+//	go test -ldflags='-X cistern/agent/cli.version=0.10.0' ./agent/cli -run TestFoldersOfReleases -release 0.10.0
+//
+// Never write the files of a published release again. Those of the third release before the next one may be deleted.
+var release = flag.String("release", "", "add the data folders of this `VERSION` to testdata/folders")
+
+// folderKinds has the configuration for each kind of folder, without an uplink.
+var folderKinds = map[string]string{
+	"alone": "[mqtt]\npassword_file = 'users'\n",
+	"site":  "[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:0'\nlisten = '127.0.0.1:0'\nbootstrap_expect = 1\n",
+}
+
+// Each folder has the values 0 to folderRecords-1 in its backlog, on folderTopics topics.
+const folderRecords, folderTopics = 60, 5
+
+// This version opens the folders of earlier releases, drains their backlog, and has their users, settings, retained
+// messages and sessions.
+func TestFoldersOfReleases(t *testing.T) {
+	for kind := range folderKinds {
+		if *release != "" {
+			packFolder(t, writeFolder(t, kind).dir, filepath.Join("testdata", "folders", *release+"-"+kind+".tar.gz"))
+		}
+	}
+	files, err := filepath.Glob("testdata/folders/*.tar.gz")
+	if err != nil || len(files) < len(folderKinds) {
+		t.Fatalf("got the folders %q, %v; want one of each kind at least", files, err)
+	}
+	for _, file := range files {
+		t.Run(filepath.Base(file), func(t *testing.T) {
+			t.Parallel()
+			s, centre := newScript(t), startCentre(t)
+			unpackFolder(t, file, s.dir)
+			s.write("uplink.toml", readFiles(t, s.dir)["cistern.toml"]+uplinkTo(centre))
+			s.run(file, "cistern check\nstart\ncistern user\nstdout '^press-7$'\ncistern config show\nstdout 'level = .warn.'")
+			s.awaitBacklog(folderRecords)
+			if got := s.receive("panel", "lamp"); got != "on" {
+				t.Errorf("got the retained message %q, want on", got)
+			}
+			if got := s.receive("valve", ""); got != "open" {
+				t.Errorf("got %q from the session, want open", got)
+			}
+			s.run(file, "stop\nstart --config uplink.toml")
+			await.True(t, func() bool { _, n := readCentre(t, centre); return n >= folderRecords }, "all records at the centre")
+			s.awaitBacklog(0)
+			checkCentre(t, centre, 0, folderRecords, folderTopics)
+		})
+	}
+}
+
+// writeFolder runs a gateway, and kills it.
+func writeFolder(t *testing.T, kind string) *script {
+	s := newScript(t)
+	s.write("users", "")
+	s.write("cistern.toml", "[gateway]\nname = 'gateway-1'\n"+folderKinds[kind]+listener+"anonymous = true\n"+
+		"[internal]\nsegment_bytes = '2MiB'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n[[stream]]\nname = 'local'\npartitions = 1\ndrain = false\n"+
+		"[[mqtt.route]]\nfilter = '+'\nstream = 'local'\n")
+	s.run(kind, "cistern site init --key-file site.key") // also makes the operator's key, for the settings
+	s.run(kind, "start\ncistern user add press-7 --generate\ncistern config set log.level=warn --force")
+	valve := s.session("valve", nil)
+	s.mustAnswer(valve.Subscribe("valve", 1, nil))
+	valve.Disconnect(0)
+	s.run(kind, "stop\nstart")
+	control := s.session("control", nil)
+	s.mustAnswer(control.Publish("valve", 1, false, "open"))
+	s.mustAnswer(control.Publish("lamp", 1, true, "on"))
+	control.Disconnect(0)
+	s.publishMany(0, folderRecords, folderTopics)
+	s.run(kind, "kill")
+	return s
+}
+
+func (s *script) awaitBacklog(records int64) {
+	s.Helper()
+	await.True(s, func() bool {
+		d, err := s.status()
+		return err == nil && d.BacklogTotal().Records == records
+	}, "a backlog of %d records", records)
+}
+
+func (s *script) mustAnswer(token mqtt.Token) {
+	s.Helper()
+	await.NoError(s, awaitAnswer(token))
+}
+
+// session connects a client with a persistent session.
+func (s *script) session(id string, handle mqtt.MessageHandler) mqtt.Client {
+	s.Helper()
+	d, err := s.status()
+	await.NoError(s, err)
+	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + d.MQTT.Listeners[0].Address).SetClientID(id).SetCleanSession(false).
+		SetConnectTimeout(await.Limit).SetKeepAlive(0).SetAutoReconnect(false).SetDefaultPublishHandler(handle))
+	s.mustAnswer(c.Connect())
+	return c
+}
+
+// receive returns the payload of the first message for a client. It subscribes to filter, unless that is "".
+func (s *script) receive(id, filter string) string {
+	s.Helper()
+	payloads := make(chan string, 10)
+	c := s.session(id, func(_ mqtt.Client, m mqtt.Message) { payloads <- string(m.Payload()) })
+	defer c.Disconnect(0)
+	if filter != "" {
+		s.mustAnswer(c.Subscribe(filter, 1, nil))
+	}
+	return await.Value(s, payloads, "a message for %s", id)
+}
+
+// readFiles returns the content of each regular file below dir, by its relative path.
+func readFiles(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	files := map[string]string{}
+	err := fs.WalkDir(os.DirFS(dir), ".", func(path string, e fs.DirEntry, err error) error {
+		if err != nil || !e.Type().IsRegular() {
+			return err
+		}
+		b, err := os.ReadFile(filepath.Join(dir, path))
+		files[path] = string(b)
+		return err
+	})
+	await.NoError(t, err)
+	return files
+}
+
+func packFolder(t *testing.T, dir, file string) {
+	var b bytes.Buffer
+	compressed, err := gzip.NewWriterLevel(&b, gzip.BestCompression)
+	archive, files := tar.NewWriter(compressed), readFiles(t, dir)
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		headerErr := archive.WriteHeader(&tar.Header{Name: name, Mode: 0o600, Size: int64(len(files[name]))})
+		_, writeErr := io.WriteString(archive, files[name])
+		err = errors.Join(err, headerErr, writeErr)
+	}
+	await.NoError(t, errors.Join(err, archive.Close(), compressed.Close(), os.WriteFile(file, b.Bytes(), 0o644)))
+}
+
+func unpackFolder(t *testing.T, file, dir string) {
+	t.Helper()
+	b, err := os.ReadFile(file)
+	await.NoError(t, err)
+	plain, err := gzip.NewReader(bytes.NewReader(b))
+	await.NoError(t, err)
+	archive := tar.NewReader(plain)
+	for h, err := archive.Next(); err != io.EOF; h, err = archive.Next() {
+		await.NoError(t, err)
+		content, err := io.ReadAll(archive)
+		path := filepath.Join(dir, h.Name)
+		if filepath.Base(path) == "cistern.toml" { // not part of the data directory: its options have changed since
+			content = bytes.Replace(content, []byte("[storage]\nsegment_bytes"), []byte("[internal]\nsegment_bytes"), 1)
+		}
+		await.NoError(t, errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)))
+	}
+}
+
+// Each command that opens a data folder refuses one of a later format, names its version, and changes nothing.
+func TestLaterFormatIsRefused(t *testing.T) {
+	t.Parallel()
+	s := newScript(t)
+	files, err := filepath.Glob("testdata/folders/*-site.tar.gz")
+	if len(files) == 0 {
+		t.Fatal("there is no folder of a site", err)
+	}
+	unpackFolder(t, files[0], s.dir)
+	text, err := msgpack.Marshal(map[string]any{"Version": segstore.Format + 1, "Writer": "7.1.0", "Logs": "of another type"})
+	await.NoError(t, err)
+	witness := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
+	witness = binary.BigEndian.AppendUint32(witness, crc32.Checksum(text, crc32.MakeTable(crc32.Castagnoli)))
+	s.write("cistern-data/witness", string(append(witness, text...)))
+	s.write("cistern-data/settings.json", "a start would repair this")
+	s.write("cistern-data/settings/site.toml", "")
+	before := readFiles(t, s.dir)
+	for _, command := range []string{"run", "check", "dump", "dump cistern-data/segments/00000000.seg", "export --out out", "site remove gone --yes", "site remove --yes", "check cistern.toml"} {
+		s.run(command, "! cistern "+command+"\nstderr 'Cistern 7.1.0 wrote the folder, and can open it$'\nstderr 'nothing was changed. Install that version'")
+		if after := readFiles(t, s.dir); !maps.Equal(before, after) {
+			t.Fatalf("%s has changed the folder: %s", command, strings.Join(slices.Sorted(maps.Keys(after)), " "))
+		}
+	}
+}
+
+// A data directory with files of a version before 0.9.0 is rejected and left unchanged.
+func TestFilesBeforeFirstReleaseAreRejected(t *testing.T) {
+	t.Parallel()
+	for _, file := range []string{"meta.db", "quarantine/mqtt-3@1.batch"} {
+		s := newScript(t)
+		unpackFolder(t, "testdata/folders/0.9.0-site.tar.gz", s.dir)
+		path := filepath.Join(s.dir, "cistern-data", file)
+		await.NoError(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte("records"), 0o600)))
+		s.write("cistern-data/settings.json", "a start would repair this")
+		before := readFiles(t, s.dir)
+		for _, command := range []string{"run", "check", "dump", "export --out out", "site remove --yes"} {
+			s.run(command, "! cistern "+command+"\nstderr '"+file+": this version can.t read its format: let the version that wrote'")
+			if !maps.Equal(before, readFiles(t, s.dir)) {
+				t.Fatalf("%s has changed the directory with %s", command, file)
+			}
+		}
+	}
+}

@@ -1,0 +1,59 @@
+package cli
+
+import (
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/status"
+)
+
+// gatewayCommand returns c as a command that needs a running gateway. It adds the flags that name the
+// gateway, and run gets a client for it.
+func gatewayCommand(c *cobra.Command, run func(c *cobra.Command, client *status.Client, args []string) error) *cobra.Command {
+	var gateway gatewayFlags
+	gateway.addClientFlags(c)
+	c.RunE = func(c *cobra.Command, args []string) error {
+		client, err := gateway.client()
+		if err == nil {
+			err = run(c, client, args)
+		}
+		return gateway.explainService(err)
+	}
+	return c
+}
+
+// readCommand is gatewayCommand for a command that can also show another gateway of the site.
+func readCommand(c *cobra.Command, run func(c *cobra.Command, client *status.Client, args []string) error) *cobra.Command {
+	var of string
+	takeString(c, "of", &of)
+	return gatewayCommand(c, func(c *cobra.Command, client *status.Client, args []string) error {
+		return run(c, client.Of(of), args)
+	})
+}
+
+// statusCommand returns c as a command that prints a part of the gateway's status. The function choose
+// returns the part. It is printed by show, or as JSON.
+func statusCommand[T any](c *cobra.Command, choose func(*status.Document, []string) (T, error), show func(b *strings.Builder, p colors, d *status.Document, part T, wide bool)) *cobra.Command {
+	var wide bool
+	wideFlag(c, &wide)
+	return readCommand(withJSON(c), func(c *cobra.Command, client *status.Client, args []string) error {
+		d, err := client.Status(c.Context())
+		if err != nil {
+			return err
+		}
+		part, err := choose(d, args)
+		if err != nil {
+			return err
+		}
+		return printResult(c, part, func(b *strings.Builder, p colors, part T) { show(b, p, d, part, wide) })
+	})
+}
+
+// localCommand completes a command that uses the files of a gateway on this machine. It adds the flags that name the gateway.
+func localCommand(c *cobra.Command, run func(c *cobra.Command, gateway *gatewayFlags, args []string) error) *cobra.Command {
+	var gateway gatewayFlags
+	gateway.addFlags(c)
+	c.RunE = func(c *cobra.Command, args []string) error { return run(c, &gateway, args) }
+	return c
+}

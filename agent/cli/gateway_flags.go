@@ -1,0 +1,258 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/config"
+	owner "cistern/agent/host/privdrop"
+	"cistern/agent/install/service"
+	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
+	port "cistern/gossip/transport"
+	"cistern/gossip/transport/sitekey"
+)
+
+// gatewayFlags holds the flags that name the gateway of a command.
+type gatewayFlags struct {
+	config, overlay, data string
+	remote                remote
+}
+
+func (f *gatewayFlags) addFlags(c *cobra.Command) {
+	takeString(c, "config", &f.config)
+	takeString(c, "overlay", &f.overlay)
+	takeString(c, "data", &f.data)
+}
+
+// load is read for a command that uses the gateway's data directory. If root runs the command, it has only the permissions of the
+// gateway's user from here on, also if load returns an error: see package owner. So open the administrator's files before, or with
+// owner.AsRoot.
+func (f *gatewayFlags) load() (config.Config, error) {
+	c, err := f.read()
+	user := gatewayUser(f.config, f.data, &c)
+	var envErr error
+	if s := serviceAs(user); s != nil && os.Geteuid() == 0 { // its site config counts, whichever file names the directory
+		envErr = s.UseEnvironment()
+	}
+	if enterErr := errors.Join(envErr, user.EnterDir(cmp.Or(f.data, c.Gateway.Data))); enterErr != nil {
+		return config.Config{}, dataError{enterErr}
+	}
+	return c, err
+}
+
+// serviceAs returns the package's service if it runs as a user, or else nil. u may be nil.
+func serviceAs(u *owner.User) *service.Service {
+	if u == nil {
+		return nil
+	}
+	if s, err := service.Find(); err == nil && s.Owner().UID == u.UID {
+		return s
+	}
+	return nil
+}
+
+// dataError is an error of load after which the data directory must not be used at all.
+type dataError struct{ error }
+
+// gatewayUser returns the user as whom root uses a gateway's files, or nil. file has the configuration c; data is the flag --data.
+// A user who can change the configuration goes first, since that user chooses the data directory.
+func gatewayUser(file, data string, c *config.Config) *owner.User {
+	if s := serviceOf(file); s != nil && data == "" {
+		return s.Owner()
+	}
+	if file != "" {
+		if u := owner.FindService(file); u != nil {
+			return u
+		}
+	}
+	if dir := cmp.Or(data, c.Gateway.Data); dir != "" {
+		return owner.Find(dir)
+	}
+	return nil
+}
+
+// read reads the local config that the flags name. The flag --data overrides the file's data directory. The caller must not use
+// that directory, except through a status.Client: see load.
+func (f *gatewayFlags) read() (config.Config, error) {
+	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
+		f.config = config.MainFile
+		if err := checkNotPlanted(f.config); err != nil {
+			return config.Config{}, err
+		}
+	}
+	if s := serviceOf(f.config); s != nil && os.Geteuid() == 0 {
+		if err := s.UseEnvironment(); err != nil {
+			return config.Config{}, err
+		}
+	}
+	return config.Sources{File: f.config, Overlay: cmp.Or(f.overlay, config.DefaultOverlay(f.config)), Data: f.data}.Local()
+}
+
+// checkNotPlanted returns an error if root is about to read a configuration that nobody has named, and that the package's service
+// may have written: after `cd /var/lib/cistern`, for example.
+func checkNotPlanted(file string) error {
+	if serviceAs(owner.FindService(file)) == nil || serviceOf(file) != nil {
+		return nil
+	}
+	return usageError("run the command in another directory", "the service's user can write ./%s, so root does not trust it", file)
+}
+
+// packagedConfig is the configuration of the installed package.
+var packagedConfig = config.PackageFolder + "/" + config.MainFile
+
+// loadExisting is load for commands that need an existing gateway. Without flags, and without a gateway in this directory, it loads
+// packagedConfig.
+func (f *gatewayFlags) loadExisting() (config.Config, error) {
+	f.chooseExisting()
+	return f.load()
+}
+
+// loadEffective is loadExisting with the site config, which is in the data directory.
+func (f *gatewayFlags) loadEffective() (config.Config, error) {
+	return config.WithCommitted(f.loadExisting())
+}
+
+// loadStopped is loadEffective for commands that open the journal of a stopped gateway. Its disk may be in another machine, which
+// lacks the files and variables that the site config names. That must not keep anybody from the records.
+func (f *gatewayFlags) loadStopped() (config.Config, error) {
+	local, localErr := f.loadExisting()
+	c, err := config.WithCommitted(local, localErr)
+	if err != nil && localErr == nil {
+		return c, nil
+	}
+	return c, err
+}
+
+// chooseExisting sets f.config to packagedConfig, unless the flags or the current directory name another gateway.
+func (f *gatewayFlags) chooseExisting() {
+	if f.config == "" && f.data == "" {
+		_, configErr := os.Stat(config.MainFile)
+		_, dataErr := os.Stat(config.Default().Gateway.Data)
+		_, packagedErr := os.Stat(packagedConfig)
+		// If access to the package's file is denied, load returns the error.
+		if errors.Is(configErr, fs.ErrNotExist) && errors.Is(dataErr, fs.ErrNotExist) && !errors.Is(packagedErr, fs.ErrNotExist) {
+			f.config = packagedConfig
+		}
+	}
+}
+
+// findSocket returns the path of the gateway's status socket.
+func (f *gatewayFlags) findSocket() (string, error) {
+	f.chooseExisting()
+	c, err := f.read()
+	if err == nil {
+		return c.SocketPath()
+	}
+	// The local config has errors. A gateway that was started before them still answers, and the site config may correct them.
+	if socket, _ := c.SocketPath(); c.Gateway.Data != "" {
+		if _, missing := os.Stat(socket); missing == nil {
+			return socket, nil
+		}
+	}
+	return "", err
+}
+
+// remote holds the flags for a gateway on another machine. The command connects to the gateway's site
+// port, which requires the key of the site, and for most orders that of an operator.
+type remote struct {
+	gateway, keyFile string
+	operator         operatorFlag
+}
+
+// Environment variables for commands at an operator's desk. Flags that name a gateway go first.
+const (
+	gatewayEnv = "CISTERN_GATEWAY"  // for --gateway
+	keyFileEnv = "CISTERN_KEY_FILE" // for --key-file
+)
+
+// besideSiteKey returns the path of a file in the directory of --key-file, where an operator keeps the files of a site.
+func (r *remote) besideSiteKey(name string) string {
+	return filepath.Join(filepath.Dir(cmp.Or(r.keyFile, os.Getenv(keyFileEnv))), name)
+}
+
+// addClientFlags adds the flags of commands that need a running gateway.
+func (f *gatewayFlags) addClientFlags(c *cobra.Command) {
+	f.addFlags(c)
+	takeString(c, "gateway", &f.remote.gateway)
+	takeString(c, "key-file", &f.remote.keyFile)
+	f.remote.operator.add(c)
+}
+
+// client returns a client for the running gateway.
+func (f *gatewayFlags) client() (*status.Client, error) {
+	if f.data == "" && f.config == "" {
+		f.remote.gateway = cmp.Or(f.remote.gateway, os.Getenv(gatewayEnv))
+	}
+	if f.remote.gateway != "" {
+		return f.remoteClient()
+	}
+	if f.remote.keyFile != "" {
+		return nil, usageError("name the gateway with --gateway HOST[:PORT]", "--key-file needs --gateway")
+	}
+	socket, err := f.findSocket()
+	if err != nil {
+		return nil, err
+	}
+	return status.NewClient(socket), nil
+}
+
+// remoteClient returns a client for a gateway on another machine.
+func (f *gatewayFlags) remoteClient() (*status.Client, error) {
+	if f.data != "" {
+		return nil, usageError("remove --gateway for a gateway on this machine", "--gateway names another machine, --data this one")
+	}
+	address, err := siteAddress(f.remote.gateway)
+	if err != nil {
+		return nil, err
+	}
+	d, err := f.dialer()
+	if err != nil {
+		return nil, err
+	}
+	return status.NewRemoteClient(address, d.Dial), nil
+}
+
+// dialer returns a dialer for site ports. It has the site's key from --key-file, or else from the
+// configuration, and the operator's key if there is one.
+func (f *gatewayFlags) dialer() (*port.Dialer, error) {
+	file := f.remote.keyFile
+	if file == "" && f.config != "" {
+		c, err := f.read()
+		if err != nil {
+			return nil, err
+		}
+		file = c.Site.KeyFile
+	}
+	if file = cmp.Or(file, os.Getenv(keyFileEnv)); file == "" {
+		return nil, usageError("name the key file with --key-file; every gateway has it, as "+config.PackageFolder+"/site.key", "the site's key is missing")
+	}
+	keys, err := sitekey.LoadAll(file)
+	if err != nil {
+		return nil, usageError("", "%w", err)
+	}
+	k, err := f.remote.operator.load()
+	if err != nil {
+		return nil, err
+	}
+	return operator.NewDialer(k, keys)
+}
+
+// siteAddress returns the address in --gateway, with the default port if it has none.
+func siteAddress(s string) (string, error) {
+	host, number, err := net.SplitHostPort(s)
+	if wrong, ok := errors.AsType[*net.AddrError](err); ok && (wrong.Err == "missing port in address" || wrong.Err == "too many colons in address") {
+		host, number, err = strings.Trim(s, "[]"), config.SitePort, nil // without a port, or a bare IPv6 address
+	}
+	if err != nil || host == "" || number == "" || strings.ContainsAny(s, "/ ") {
+		return "", usageError("addresses look like 10.0.0.11, 10.0.0.11:"+config.SitePort+" or [fd00::11]:"+config.SitePort, "--gateway is %q, which is not an address", s)
+	}
+	return net.JoinHostPort(host, number), nil
+}

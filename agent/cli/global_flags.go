@@ -1,0 +1,62 @@
+package cli
+
+import (
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// globalFlags returns the flags that mean the same for all commands. The root has them as persistent flags. A command that
+// honours one shadows it with a flag of its own: see takeString and takeBool. So refuseGlobalFlags finds all others at the root.
+func globalFlags() *pflag.FlagSet {
+	f := pflag.NewFlagSet("global", pflag.ContinueOnError)
+	f.SortFlags = false
+	f.String("gateway", "", "a remote gateway: `HOST[:PORT]`; needs --key-file")
+	f.String("key-file", "", "the `FILE` with the site's key")
+	f.String("operator-key", "", "the `FILE` with your operator's key, for changes")
+	f.String("config", "", "the configuration `FILE` of a local gateway")
+	f.String("overlay", "", "a `FILE` whose keys override the configuration's")
+	f.String("data", "", "the data `FOLDER` of a local gateway")
+	f.String("of", "", "show another gateway of the site: its `NAME`")
+	f.Bool("json", false, "print JSON, for scripts")
+	f.Bool("wide", false, "print more columns, in lines of any length")
+	f.Bool("yes", false, "don't ask for confirmation")
+	return f
+}
+
+// globals is only read.
+var globals = globalFlags()
+
+// takeString lets c honour a global flag, and stores its value.
+func takeString(c *cobra.Command, name string, value *string) {
+	c.Flags().StringVar(value, name, *value, globals.Lookup(name).Usage)
+}
+
+// takeBool is takeString for a flag without a value.
+func takeBool(c *cobra.Command, name string, value *bool) {
+	c.Flags().BoolVar(value, name, false, globals.Lookup(name).Usage)
+}
+
+// addGlobalFlags adds the global flags to the root. They are hidden, so that completion and manual pages offer only those
+// that a command honours.
+func addGlobalFlags(root *cobra.Command) {
+	globalFlags().VisitAll(func(f *pflag.Flag) {
+		f.Hidden = true
+		root.PersistentFlags().AddFlag(f)
+	})
+	root.PersistentPreRunE = refuseGlobalFlags
+}
+
+// refuseGlobalFlags returns an error if the command line has a global flag that c does not honour.
+func refuseGlobalFlags(c *cobra.Command, _ []string) (err error) {
+	c.Root().PersistentFlags().VisitAll(func(f *pflag.Flag) {
+		if f.Changed && c.HasParent() {
+			err = errNoFlag(c, "--"+f.Name)
+		}
+	})
+	return err
+}
+
+// errNoFlag returns the error for a flag that c does not have.
+func errNoFlag(c *cobra.Command, flag string) error {
+	return usageError("see `"+c.CommandPath()+" --help`", "%s has no flag %s", c.CommandPath(), flag)
+}

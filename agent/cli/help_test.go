@@ -1,0 +1,60 @@
+package cli
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"cistern/gossip/base/await"
+)
+
+// mention matches a command line in a message or a help text: between quotes, or after a prompt. It ends before a pipe or the like.
+var mention = regexp.MustCompile(`(?m)(?:\x60|(?:^|[\w.:] )"|\$ |sudo )cistern ([a-z][^\x60"|&<>#;%\\\n]*)`)
+
+// Every command that the program's texts, the package's files or the guides name exists, and has the flags that they name.
+func TestMentionedCommandsExist(t *testing.T) {
+	root, mentions := newRoot(), 0
+	root.InitDefaultHelpCmd()
+	root.InitDefaultCompletionCmd()
+	check := func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() || strings.HasSuffix(path, "_test.go") || !slices.Contains([]string{".go", ".md", ".toml", ".service", ".path", ".conf", ".yaml", ""}, filepath.Ext(path)) {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		for _, m := range mention.FindAllSubmatch(text, -1) {
+			mentions++
+			if problem := checkMention(root, strings.Fields(string(m[1]))); problem != "" {
+				t.Errorf("%s: `cistern %s`: %s", path, m[1], problem)
+			}
+		}
+		return err
+	}
+	for _, folder := range []string{"agent", "bridge", "firmware", "gossip", "segstore", "cross/packaging/deb", "docs", "README.md"} {
+		await.NoError(t, filepath.WalkDir("../../"+folder, check))
+	}
+	if mentions < 100 {
+		t.Errorf("found %d commands, want at least 100", mentions)
+	}
+}
+
+// checkMention returns the problem of a command line, or "".
+func checkMention(root *cobra.Command, words []string) string {
+	c, rest, _ := root.Find(words)
+	takesNoArgument := c.HasSubCommands() && !strings.Contains(c.Use, " ")
+	if takesNoArgument && len(rest) > 0 && rest[0][0] != '-' {
+		return "no such command"
+	}
+	for _, word := range rest {
+		name, isFlag := strings.CutPrefix(word, "--")
+		if name, _, _ = strings.Cut(name, "="); isFlag && name != "help" && c.LocalFlags().Lookup(name) == nil {
+			return "no flag " + word
+		}
+	}
+	return ""
+}

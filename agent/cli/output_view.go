@@ -1,0 +1,260 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"sort"
+	"strings"
+
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/fleet"
+	"cistern/agent/status"
+	"cistern/gossip/base/human"
+)
+
+// of prints s in the colour of a severity, as the page does.
+func (c colors) of(severity status.Severity, s string) string {
+	switch severity {
+	case status.Failing:
+		return c.red(s)
+	case status.Warn:
+		return c.yellow(s)
+	case "":
+		return c.green(s)
+	}
+	return s
+}
+
+// showVerdict prints the verdict, the way of the messages, and the problems.
+func showVerdict(b *strings.Builder, p colors, v *fleet.View) {
+	for _, line := range wrap(printable(v.Summary.Text), screenWidth) {
+		fmt.Fprintln(b, p.bold(p.of(v.Summary.Severity, line)))
+	}
+	if len(v.Gateways) > 0 {
+		showWay(b, p, &v.Way)
+	}
+	for i := range v.Problems {
+		showProblem(b, p, &v.Problems[i])
+	}
+}
+
+// showWay prints the way of the messages, such as "7 devices → 3 gateways → Kafka ✓", and below it the rates.
+func showWay(b *strings.Builder, p colors, w *fleet.Way) {
+	link := func(s fleet.Stage) string {
+		if s.Severity == "" || s.Severity == status.Info {
+			return "→"
+		}
+		return p.of(s.Severity, "✗")
+	}
+	centre := w.Centre.Text + " " + w.Centre.Note
+	if w.Centre.Severity == "" {
+		centre = w.Centre.Text + " ✓"
+	}
+	fmt.Fprintf(b, "\n%s %s %s %s %s\n", p.of(w.Devices.Severity, w.Devices.Text), link(w.In), p.of(w.Gateways.Severity, w.Gateways.Text), link(w.Out), p.of(w.Centre.Severity, centre))
+	writeLine(b, "messages: %s in, %s, %s out", w.In.Text, w.Gateways.Note, w.Out.Text)
+	if w.Buffer != "" {
+		writeLine(b, "%s", printable(w.Buffer))
+	}
+}
+
+// showProblem prints a problem with its facts, its consequences and its cure.
+func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
+	mark := map[status.Severity]string{status.Failing: "error:", status.Warn: "warning:", status.Info: "note:"}[problem.Severity]
+	headline := strings.Join(wrap(printable(problem.Headline), screenWidth-len(mark)-1), "\n    ")
+	fmt.Fprintf(b, "\n%s %s\n", p.of(problem.Severity, mark), p.bold(headline))
+	indent := func(style func(string) string, texts ...string) {
+		for _, text := range texts {
+			for _, line := range wrap(printable(text), screenWidth-4) {
+				fmt.Fprintf(b, "    %s\n", style(line))
+			}
+		}
+	}
+	plain := colors{}.dim
+	label := string(problem.Code)
+	if problem.Seconds >= 0 {
+		label += " for " + human.Seconds(problem.Seconds)
+	}
+	indent(plain, withLabel(label, problem.Facts)...)
+	for _, c := range problem.Consequences {
+		indent(plain, withLabel(fmt.Sprintf("%s (%s)", c.Title, c.Code), c.Facts)...)
+		if c.Severity == status.Failing { // otherwise the cure of the cause is enough
+			indent(p.dim, c.Advice)
+		}
+	}
+	indent(p.dim, problem.Advice)
+	if problem.Command != "" {
+		fmt.Fprintf(b, "    $ %s\n", printable(problem.Command))
+	}
+}
+
+// withLabel returns the lines with a label before the first one.
+func withLabel(label string, lines []string) []string {
+	if len(lines) == 0 {
+		return []string{label}
+	}
+	return append([]string{label + ": " + lines[0]}, lines[1:]...)
+}
+
+// showFleet prints a view of the centre for people.
+func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
+	showVerdict(b, p, v)
+	if len(v.Gateways) == 0 {
+		return
+	}
+	b.WriteByte('\n')
+	if v.Site != "" || wide {
+		showGateways(b, v, wide)
+	} else {
+		showSites(b, v.Sites)
+	}
+	b.WriteByte('\n')
+	var t pairs
+	t.add("gateways", fmt.Sprintf("%s at %s", human.Count(v.Total.Gateways), human.Plural(len(v.Sites), "site")))
+	t.add("versions", versionCounts(v))
+	if v.Site != "" {
+		for _, o := range latestChanges(v.Gateways) {
+			t.add("settings", describeOutcome(o))
+		}
+	}
+	t.add("reports", "by "+v.ReportedBy)
+	t.write(b, p)
+}
+
+// latestChanges returns the changes through the centre from the latest report of a site.
+func latestChanges(gateways []fleet.Gateway) []settings.Outcome {
+	var latest *fleet.Gateway
+	for i, g := range gateways {
+		if g.Report != nil && (latest == nil || g.SeenSeconds < latest.SeenSeconds) {
+			latest = &gateways[i]
+		}
+	}
+	if latest == nil {
+		return nil
+	}
+	return latest.Report.Changes
+}
+
+// sitesMax is the number of sites that are listed. siteMax is the number of characters of their names.
+const sitesMax, siteMax = 30, 20
+
+// showSites prints a table of the first sites, which are those with problems.
+func showSites(b *strings.Builder, sites []fleet.Site) {
+	t := table{left: []int{4}}
+	t.row("SITE", "DEVICES", "WAITING", "BUFFER", "STATE")
+	for _, s := range sites[:min(len(sites), sitesMax)] {
+		state := s.Summary.Text
+		if s.Summary.IsWell {
+			state = "ok"
+		}
+		t.row(clip(printable(s.Name), siteMax), human.Count(s.Devices), human.Count(s.Backlog.Records), s.Buffer.Text, printable(state))
+	}
+	t.write(b)
+	if len(sites) > sitesMax {
+		more := sites[sitesMax:]
+		unwell := sort.Search(len(more), func(i int) bool { return more[i].Summary.IsWell })
+		writeLine(b, "and %s, %s of them with problems: --wide lists all", human.Plural(len(more), "more site"), human.Count(unwell))
+	}
+}
+
+// gatewayColumn is a column in the table of gateways.
+type gatewayColumn struct {
+	name   string
+	isWide bool // only with --wide
+	isText bool
+	isNow  bool // only of a gateway that is alive
+	cell   func(g *fleet.Gateway, r *status.Report) string
+}
+
+var gatewayColumns = []gatewayColumn{
+	{"DEVICES", false, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Count(r.Devices) }},
+	{"WAITING", false, false, false, waitingText},
+	{"SIZE", true, false, false, func(_ *fleet.Gateway, r *status.Report) string { return human.Bytes(r.Backlog.Bytes) }},
+	{"OLDEST", false, false, false, func(_ *fleet.Gateway, r *status.Report) string { return human.Seconds(r.Backlog.OldestSeconds) }},
+	{"BUFFER", false, false, false, func(g *fleet.Gateway, _ *status.Report) string { return g.Buffer.Text }},
+	{"DONE IN", true, false, true, func(g *fleet.Gateway, _ *status.Report) string { return human.Seconds(g.EmptySeconds) }},
+	{"IN/S", true, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Rate(r.Rates.Received) }},
+	{"OUT/S", true, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Rate(r.Rates.Drained) }},
+	{"BYTES/S", true, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Bytes(int64(r.Rates.DrainedBytes)) }},
+	{"UPLINK", false, true, true, func(_ *fleet.Gateway, r *status.Report) string { return printable(r.Uplink) }},
+	{"SEEN", true, false, false, func(g *fleet.Gateway, _ *status.Report) string { return human.Seconds(g.SeenSeconds) }},
+	{"FREE", true, false, false, func(_ *fleet.Gateway, r *status.Report) string { return human.Bytes(r.FreeBytes) }},
+	{"CARD", true, false, false, func(_ *fleet.Gateway, r *status.Report) string { return numberText(r.CardLifeUsed, "%") }},
+	{"TEMP", true, false, false, func(_ *fleet.Gateway, r *status.Report) string { return numberText(r.Celsius, "°C") }},
+	{"VERSION", false, true, false, func(_ *fleet.Gateway, r *status.Report) string { return shortVersion(r.Software) }},
+}
+
+// waitingText returns the number of waiting records. It is "" if that is not known: the gateway reports no more, and had none in
+// its last report, or others lead its partitions.
+func waitingText(g *fleet.Gateway, r *status.Report) string {
+	if g.State == fleet.Dead || r.Backlog.Records == 0 && g.EmptySeconds < 0 {
+		return ""
+	}
+	return human.Count(r.Backlog.Records)
+}
+
+// showGateways prints a table of the gateways.
+func showGateways(b *strings.Builder, v *fleet.View, wide bool) {
+	columns := slices.DeleteFunc(slices.Clone(gatewayColumns), func(c gatewayColumn) bool { return c.isWide && !wide })
+	t := table{wide: true, left: []int{1}}
+	header := []string{"GATEWAY", "STATE"}
+	for _, c := range columns {
+		if c.isText {
+			t.left = append(t.left, len(header))
+		}
+		header = append(header, c.name)
+	}
+	t.row(header...)
+	for i := range v.Gateways {
+		g := &v.Gateways[i]
+		row := []string{printable(g.Name), g.StateText}
+		if v.Site == "" {
+			row[0] = printable(g.Site + "/" + g.Name)
+		}
+		for _, c := range columns {
+			cell := ""
+			if g.Report != nil && (g.State == fleet.Alive || !c.isNow) {
+				cell = c.cell(g, g.Report)
+			}
+			row = append(row, orDash(cell))
+		}
+		t.row(row...)
+	}
+	t.write(b)
+}
+
+func numberText(n *float64, unit string) string {
+	if n == nil {
+		return ""
+	}
+	return fmt.Sprintf("%.0f%s", *n, unit)
+}
+
+// shortVersion returns a version without its commit: 0.9.0+12 for "0.9.0+12.g2ad84d3 (2ad84d37d1c0)".
+func shortVersion(version string) string {
+	version, _, _ = strings.Cut(version, " ")
+	version, _, _ = strings.Cut(version, ".g")
+	return printable(version)
+}
+
+// versionCounts returns the number of gateways with each version, the most frequent first.
+func versionCounts(v *fleet.View) string {
+	counts := map[string]int{}
+	for i := range v.Gateways {
+		if r := v.Gateways[i].Report; r != nil {
+			counts[printable(r.Software)]++
+		}
+	}
+	versions := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
+		return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(b, a))
+	})
+	if len(versions) == 1 {
+		return versions[0]
+	}
+	var all []string
+	for _, name := range versions {
+		all = append(all, fmt.Sprintf("%s with %s", human.Count(counts[name]), name))
+	}
+	return strings.Join(all, ", ")
+}

@@ -1,0 +1,113 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/status"
+	"cistern/gossip/metadata"
+)
+
+const electHelp = `Elect makes another gateway the leader of a partition: the one that --leader
+names, or else the next replica. It must be in sync, so that no record is lost.
+
+    $ cistern partitions elect mqtt/3 --leader gateway-2
+
+If all in-sync gateways are lost for good, --unclean elects the replica with the
+most complete log: the highest leader epoch, then the highest offset.
+Records that only the lost gateways had are given up, although they were
+acknowledged. The command shows their offsets and the end of each log, and asks
+for confirmation. If one of the lost gateways may come back, wait for it. If no
+gateway with a replica is left, the one that runs the command leads. It may
+still have records from an earlier replica: the command shows how many.
+
+    $ cistern partitions elect mqtt/3 --unclean
+
+The same is needed if the last in-sync log was orphaned, as after a swap of
+disks. Its records are still drained.
+
+Without a partition, the command is for all that have no leader.
+`
+
+func newElect() *cobra.Command {
+	var o status.ElectOrder
+	c := gatewayCommand(&cobra.Command{
+		Use:   "elect [STREAM/PARTITION]",
+		Short: "make another gateway the leader of a partition",
+		Long:  electHelp,
+		Args:  arguments(0, 1, "at most one STREAM/PARTITION"),
+	}, func(c *cobra.Command, client *status.Client, args []string) error {
+		if len(args) == 0 {
+			return electAll(c, client, o)
+		}
+		id, err := parsePartition(args[0])
+		if err != nil {
+			return err
+		}
+		return elect(c, client, id, o)
+	})
+	c.Flags().StringVar(&o.To, "leader", "", "the `NAME` of the new leader")
+	c.Flags().BoolVar(&o.Unclean, "unclean", false, "elect a gateway that lacks some records")
+	return withYes(c)
+}
+
+// electAll calls elect for each partition without a leader.
+func electAll(c *cobra.Command, client *status.Client, o status.ElectOrder) error {
+	d, err := client.Status(c.Context())
+	if err != nil {
+		return err
+	}
+	n := 0
+	for s, p := range d.Partitions() {
+		if d.Site == nil || p.Leader != "" || metadata.IsOfGateway(s.Name) {
+			continue
+		}
+		n++
+		if err := elect(c, client, s.ID(p), o); err != nil {
+			return err
+		}
+	}
+	if n == 0 {
+		return withHint(errors.New("all partitions have a leader"), "name the partition whose leader you want to change")
+	}
+	return nil
+}
+
+// elect orders an election. Before an unclean one it shows the records that would be given up, and
+// asks for confirmation. If no record would be lost, it orders a clean election.
+func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o status.ElectOrder) error {
+	o.Stream, o.Partition = id.Stream, id.Partition
+	if o.Unclean {
+		preview := o
+		preview.Try = true
+		a, err := status.Elect.Send(c.Context(), client, preview)
+		if err != nil {
+			return err
+		}
+		if a.GivenUp == "" {
+			o.Unclean = false
+		} else {
+			leader := cmp.Or(a.Leader, "the best remaining gateway")
+			writeLine(c.ErrOrStderr(), "%s will lead %s. Given up: %s.", leader, id, printable(a.GivenUp))
+			if a.Reason != "" {
+				writeLine(c.ErrOrStderr(), "%s.", printable(a.Reason))
+			}
+			if err := confirm(c, id.String()); err != nil {
+				return err
+			}
+			o.To = a.Leader // another leader might lack other records than were shown
+		}
+	}
+	a, err := status.Elect.Send(c.Context(), client, o)
+	if err != nil {
+		return err
+	}
+	line := fmt.Sprintf("%s leads %s now", a.Leader, id)
+	if a.GivenUp != "" {
+		line += "; given up: " + printable(a.GivenUp)
+	}
+	return printf(c, "%s\n", line)
+}

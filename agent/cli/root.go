@@ -1,0 +1,99 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"strings"
+
+	owner "cistern/agent/host/privdrop"
+
+	"github.com/spf13/cobra"
+)
+
+// stdio is the standard input and output of a command.
+type stdio struct {
+	in       io.Reader
+	out, err io.Writer
+}
+
+const rootHelp = `Cistern is a buffer between MQTT devices and a central Kafka cluster. A gateway
+needs no configuration: "cistern run" starts one.
+`
+
+// rootHelpEnd follows the commands and the global flags.
+const rootHelpEnd = `
+"cistern completion" prints a script that completes commands in your shell.
+Exit status: 0 success; 1 failure; 2 wrong flags, arguments or configuration;
+3 no running gateway; 4 damage found by check or dump; 5, 6 and 8 see send;
+7 check found a failure of the upstream.
+`
+
+// execute runs one command line and returns the exit code.
+func execute(ctx context.Context, args []string, s stdio) int {
+	defer owner.Restore()()
+	out, errOut := newSafeWriter(s.out), newSafeWriter(s.err)
+	defer out.flush()
+	defer errOut.flush()
+	s.out, s.err = out, errOut
+	root := newRoot()
+	root.SetArgs(args)
+	root.SetIn(s.in)
+	root.SetOut(s.out)
+	root.SetErr(s.err)
+	return printError(s.err, root.ExecuteContext(ctx))
+}
+
+// taggedCommands has the commands of files with a build tag.
+var taggedCommands []func() *cobra.Command
+
+func init() { cobra.EnableCommandSorting = false } // help lists the most used commands first
+
+func newRoot() *cobra.Command {
+	root := &cobra.Command{
+		Use:           "cistern",
+		Short:         "a buffer between MQTT devices and a central Kafka cluster",
+		Long:          rootHelp,
+		Version:       fullVersion(),
+		Args:          cobra.ArbitraryArgs, // passes unknown commands to unknownCommand
+		RunE:          unknownCommand,
+		SilenceErrors: true,
+		SilenceUsage:  true,
+	}
+	root.SetUsageFunc(printUsage)
+	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
+		if flag, isUnknown := strings.CutPrefix(err.Error(), "unknown flag: "); isUnknown {
+			return errNoFlag(c, flag)
+		}
+		return usageError("see `"+c.CommandPath()+" --help`", "%w", err)
+	})
+	addGlobalFlags(root)
+	group := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title})
+		for _, c := range commands {
+			c.GroupID = title
+			root.AddCommand(c)
+		}
+	}
+	group("Every day", newStatus(), newDevices(), newTail(), newFleet(), newSend())
+	group("Set up", newRun(), newConfig(), newCheck(), newUser(), newSite(), newOperator(), newCard(), newImportMosquitto())
+	group("Maintain", newUpdate(), newDrain(), newPartitions(), newDismiss(), newExport(), newImport(), newBackup(), newRestore(), newAudit())
+	group("Find a fault", newBundle(), newBoard(), newDump(), newVersion())
+	for _, more := range taggedCommands {
+		root.AddCommand(more())
+	}
+	return root
+}
+
+// unknownCommand prints the help if there is no command. For an unknown command it returns an error
+// that suggests a similar one.
+func unknownCommand(c *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return c.Help()
+	}
+	hint := "see `cistern help`"
+	c.SuggestionsMinimumDistance = 2
+	if s := c.SuggestionsFor(args[0]); len(s) > 0 {
+		hint = "did you mean `cistern " + s[0] + "`?"
+	}
+	return usageError(hint, "unknown command %q", args[0])
+}

@@ -1,0 +1,198 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"runtime"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/host/hangup"
+	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/process"
+	"cistern/segstore"
+)
+
+const runHelp = `Run starts the gateway in this terminal. Ctrl-C stops it.
+
+    $ cistern run
+
+Without a configuration the gateway accepts MQTT clients on 127.0.0.1:1883,
+stores its data in ./cistern-data, and has no uplink. It reads cistern.toml in
+this folder if that exists, or the file that --config names:
+
+    $ cistern run --config /etc/cistern/cistern.toml
+
+Gateways can share a configuration. The keys that differ, such as the gateway's
+name or zone, are then in a second file. Its keys override those of the first.
+It is gateway.toml beside cistern.toml, or the file that --overlay names:
+
+    $ cistern run --config cistern.toml --overlay hall-1.toml
+
+Started by root with the package's configuration, or with a data directory of
+another user, the gateway runs as that user.
+
+Signals:
+
+    SIGTERM, SIGINT   (Ctrl-C) Stop: confirm the messages that are being written
+                      to flash, and save the drain's position. A second signal
+                      ends the gateway at once. No confirmed message is lost.
+    SIGHUP            Read the configuration again. Log level, users and client
+                      certificates change at once. The log names the changes
+                      that need a restart. The gateway does not end, even if the
+                      signal comes from a terminal that was closed.
+
+The log goes to stderr. In a systemd service use Type=notify. The package's
+service ends with status 78 if it leaves a port to another program.
+`
+
+func newRun() *cobra.Command {
+	return localCommand(&cobra.Command{
+		Use:        "run",
+		Short:      "start the gateway",
+		SuggestFor: []string{"start"},
+		Long:       runHelp,
+		Args:       arguments(0, 0, "no arguments"),
+	}, func(c *cobra.Command, gateway *gatewayFlags, _ []string) (err error) {
+		defer func() { err = endService(err) }()
+		if runtime.GOOS != "linux" {
+			return withHint(errors.New("a gateway only runs on Linux"), "use the container image here; the other commands work with --gateway")
+		}
+		hangups := hangup.Catch()
+		conf, err := gateway.load() // only for the data directory: the site config may correct its errors
+		if conf.Gateway.Data == "" {
+			return err
+		}
+		if err := becomeGatewayUser(gateway, &conf); err != nil {
+			return err
+		}
+		if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before the settings, which are in that folder
+			return err
+		}
+		folder, err := settings.Open(conf.Gateway.Data, agent.CheckSettings)
+		if errors.Is(err, settings.ErrInUse) {
+			err = fmt.Errorf("%s: %w", conf.Gateway.Data, agent.ErrInUse)
+		}
+		if err == nil {
+			conf, err = folder.Start(conf.Sources())
+		}
+		if folder != nil && err != nil && folder.State().InEffect() == nil {
+			return err
+		}
+		if folder != nil && err != nil {
+			return usageError("correct the local config or the environment. As a last resort, remove "+folder.Pattern()+
+				": the gateway then runs without the site config and its ACL, until another gateway sends it", "%w", err)
+		}
+		if err != nil {
+			return explainStart(err, gateway)
+		}
+		log, level := newLog(c.ErrOrStderr(), conf.Log)
+		r := &reloader{hangups: hangups, gateway: gateway, folder: folder, running: conf, level: level, log: log}
+		go r.run()
+		return explainStart(agent.Run(c.Context(), conf, folder, fullVersion(), log), gateway)
+	})
+}
+
+// becomeGatewayUser gives up root for good, if gatewayFlags.load has found another user for the gateway.
+func becomeGatewayUser(gateway *gatewayFlags, c *config.Config) error {
+	if s := serviceOf(gateway.config); s != nil && owner.IsRoot() { // otherwise systemd creates the directory
+		owner.Leave()
+		user := gatewayUser(gateway.config, gateway.data, c)
+		if err := errors.Join(user.MakeDir(c.Gateway.Data), user.Enter()); err != nil {
+			return err
+		}
+	}
+	return owner.Commit()
+}
+
+// explainStart adds a hint to the error of a gateway that can't start.
+func explainStart(err error, gateway *gatewayFlags) error {
+	if errors.Is(err, agent.ErrInUse) {
+		return withHint(err, "stop that one first; `cistern status` shows it. A second gateway needs its own --data and addresses")
+	}
+	if o := (*config.StartError)(nil); errors.As(err, &o) && gateway.config == "" {
+		return withHint(err, o.Cure+". `cistern config > cistern.toml` writes a configuration, which `cistern run` then reads")
+	}
+	if process.InContainer() && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
+		return withHint(err, fmt.Sprintf("the data folder needs a volume that user %d can write to, such as `-v cistern:/data`; with --config, set data = \"/data\" in [gateway]", os.Getuid()))
+	}
+	if path, name := deniedOwner(err); errors.Is(err, fs.ErrPermission) && name != "" && name != "you" {
+		return withHint(err, path+" belongs to "+name+": name a folder of yours with --data, or run the gateway as "+name)
+	}
+	return err
+}
+
+// newLog returns the logger that a checked configuration describes, and its level, which can be
+// changed later.
+func newLog(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
+	level := new(slog.LevelVar)
+	setLevel(level, c.Level)
+	options := &slog.HandlerOptions{Level: level}
+	if c.Format == "json" {
+		return slog.New(slog.NewJSONHandler(w, options)), level
+	}
+	return slog.New(slog.NewTextHandler(w, options)), level
+}
+
+// reloader reads the configuration again after each SIGHUP.
+type reloader struct {
+	hangups <-chan os.Signal
+	gateway *gatewayFlags
+	folder  *settings.Folder
+	running config.Config // with which the gateway was started
+	level   *slog.LevelVar
+	log     *slog.Logger
+}
+
+// run reloads until the channel is closed.
+func (r *reloader) run() {
+	for range r.hangups {
+		r.reload()
+	}
+}
+
+// reload applies the changes that need no restart, and logs the keys of the others. A configuration
+// with errors changes nothing.
+func (r *reloader) reload() {
+	if r.gateway.config == "" && r.folder.State().InEffect() == nil {
+		r.log.Info("SIGHUP ignored: the gateway runs without a configuration file")
+		return
+	}
+	next, err := r.folder.Reload()
+	if err == nil {
+		_, err = agent.Check(next) // `cistern status` shows the warnings
+	}
+	if err != nil {
+		for _, line := range strings.Split(err.Error(), "\n") {
+			r.log.Error("SIGHUP: the configuration has errors; nothing was changed", "error", line)
+		}
+		return
+	}
+	setLevel(r.level, next.Log.Level)
+	var later []string
+	for _, key := range r.running.Changes(&next) {
+		if key != "log.level" && !r.running.IsReadAgain(key, &next) {
+			later = append(later, key)
+		}
+	}
+	r.log.Info("SIGHUP: log level, users and client certificates were read again", "level", next.Log.Level)
+	if len(later) > 0 {
+		r.log.Warn("SIGHUP: these changes need a restart", "keys", strings.Join(later, ", "))
+	}
+}
+
+// setLevel sets the log level to a name that was checked before.
+func setLevel(v *slog.LevelVar, name string) {
+	var level slog.Level
+	_ = level.UnmarshalText([]byte(name))
+	v.Set(level)
+}

@@ -1,0 +1,207 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/export"
+	"cistern/bridge/mqtt"
+	"cistern/gossip/base/await"
+)
+
+// fakeAgent is a gateway that only has a status server. It returns the status from a script, and
+// records the orders that it gets.
+type fakeAgent struct {
+	mu     sync.Mutex
+	doc    *status.Document
+	orders []string
+}
+
+// startFake starts a fake gateway in ./cistern-data, with the status in file.
+func (s *script) startFake(file string) error {
+	b, err := os.ReadFile(filepath.Join(s.dir, file))
+	if err != nil {
+		return err
+	}
+	s.fake = &fakeAgent{doc: new(status.Document)}
+	if err := json.Unmarshal(b, s.fake.doc); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Join(s.dir, "cistern-data"), 0o700); err != nil {
+		return err
+	}
+	server := &status.Server{Socket: filepath.Join(s.dir, "cistern-data", "cistern.sock"), Gatherer: s.fake, Transfer: emptyTransfer{}}
+	if s.fake.doc.Site != nil {
+		status.Evacuate.Handle(server, s.fake.Evacuate)
+		status.RemoveMember.Handle(server, s.fake.RemoveMember)
+		status.Elect.Handle(server, s.fake.Elect)
+	}
+	if s.fake.doc.Uplink.State != "none" {
+		status.PauseDrain.Handle(server, s.fake.PauseDrain)
+		status.SkipDrain.Handle(server, s.fake.SkipDrain)
+		status.RetryDrain.Handle(server, s.fake.RetryDrain)
+	}
+	if s.system != "" {
+		handleUpdates(server, s.system)
+	}
+	if s.port != nil {
+		server.Remote = s.port.Listener(status.Protocol)
+		server.AdmitOperator = (&operator.Authenticator{File: filepath.Join(s.dir, "cistern-data", "operator")}).Admit
+		background(s.T, s.port.Run)
+	}
+	serve(s.T, server)
+	return nil
+}
+
+// emptyTransfer has no records to export.
+type emptyTransfer struct{ status.RecordTransfer }
+
+func (emptyTransfer) Export(context.Context, export.Query, func(*export.Piece) error) error {
+	return nil
+}
+
+// serve runs the server of a fake gateway until the test ends.
+func serve(t *testing.T, server *status.Server) {
+	await.NoError(t, server.Listen())
+	background(t, server.Run)
+}
+
+// background runs a part of a fake gateway until the test ends.
+func background(t *testing.T, run func(context.Context) error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() { ended <- run(ctx) }()
+	t.Cleanup(func() {
+		cancel()
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// allOrders returns the orders so far, one per line.
+func (f *fakeAgent) allOrders() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return strings.Join(f.orders, "\n")
+}
+
+func (f *fakeAgent) order(format string, args ...any) {
+	f.orders = append(f.orders, fmt.Sprintf(format, args...))
+}
+
+// Status implements status.Gatherer.
+func (f *fakeAgent) Status() *status.Document {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var d status.Document // a deep copy: orders may change members while the answer is written
+	b, err := json.Marshal(f.doc)
+	if err := errors.Join(err, json.Unmarshal(b, &d)); err != nil {
+		panic(err)
+	}
+	d.Complete()
+	return &d
+}
+
+// Devices implements status.Gatherer.
+func (f *fakeAgent) Devices(filter string) *status.DeviceList {
+	all := []mqtt.Device{
+		{Client: "press-7", User: "hall-1", Address: "10.0.0.17", Connected: true, Seen: time.Now().Add(-12 * time.Second), Messages: 48211, QoS: []int{0, 1}, Rate: 2.5},
+		{Client: "valve-3", Seen: time.Now().Add(-26 * time.Hour)},
+		{Client: "meter", Address: "10.0.0.18", Connected: true, Seen: time.Now()},
+	}
+	return status.ListDevices(slices.Values(all), f.doc.MQTT.Problems, filter)
+}
+
+// Tail implements status.Gatherer.
+func (f *fakeAgent) Tail(context.Context, status.TailQuery, func(*status.TailRecord) error) error {
+	return errors.New("there are no records")
+}
+
+// Evacuate carries out status.Evacuate. The leaderships move at once.
+func (f *fakeAgent) Evacuate(_ context.Context, o status.MemberOrder) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.order("evacuate %s %t", o.Name, o.On)
+	f.doc.Site.Member(o.Name).Leads = 0
+	return nil
+}
+
+// RemoveMember carries out status.RemoveMember.
+func (f *fakeAgent) RemoveMember(_ context.Context, o status.MemberOrder) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.order("remove %s", o.Name)
+	return nil
+}
+
+// Elect carries out status.Elect. Partition 0 of each stream can have a clean election, the others
+// only an unclean one.
+func (f *fakeAgent) Elect(_ context.Context, o status.ElectOrder) (status.ElectAnswer, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.order("elect %s/%d to %q unclean=%t try=%t", o.Stream, o.Partition, o.To, o.Unclean, o.Try)
+	switch {
+	case o.Partition == 0:
+		return status.ElectAnswer{Leader: "gateway-2"}, nil
+	case !o.Unclean:
+		return status.ElectAnswer{}, errors.New("replica is not eligible: no replica is in sync")
+	}
+	return status.ElectAnswer{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
+}
+
+// PauseDrain carries out status.PauseDrain. Another gateway drains partition 1, and does not answer.
+func (f *fakeAgent) PauseDrain(_ context.Context, o status.PauseOrder) (status.PauseAnswer, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.order("pause %q/%d %t", o.Stream, o.Partition, o.On)
+	switch {
+	case o.Stream == "other":
+		return status.PauseAnswer{}, errors.New(`there is no stream "other"`)
+	case o.Partition == 0:
+		return status.PauseAnswer{Done: []string{"mqtt/0"}}, nil
+	}
+	return status.PauseAnswer{Done: []string{"mqtt/0", "mqtt/2"}, Elsewhere: []status.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
+}
+
+// RetryDrain carries out status.RetryDrain. This gateway has quarantined records of mqtt/0. Gateway-2
+// has some as well, and does not answer.
+func (f *fakeAgent) RetryDrain(_ context.Context, o status.RetryOrder) (a status.RetryAnswer, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.order("retry %q/%d", o.Stream, o.Partition)
+	if o.Stream != "alarms" {
+		a.Done = []status.Retry{{Partition: "mqtt/0", Records: 2537}}
+	}
+	if o.Stream == "" {
+		a.Elsewhere = []string{"gateway-2 (it is not in touch)"}
+	}
+	return a, nil
+}
+
+// SkipDrain carries out status.SkipDrain. The drain is at offset 5, and batches have ten records.
+func (f *fakeAgent) SkipDrain(_ context.Context, o status.SkipOrder) (status.SkipAnswer, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.order("skip %s/%d to %d why=%q try=%t", o.Stream, o.Partition, o.To, o.Why, o.Try)
+	if o.Partition == 1 {
+		return status.SkipAnswer{}, errors.New("mqtt/1 is drained by gateway-2; ask there")
+	}
+	if o.To == status.SkipToEnd {
+		o.To = 1240
+	}
+	a := status.SkipAnswer{First: 5, Next: max(5, o.To/10*10), FirstTime: time.UnixMilli(1_700_000_000_000), LastTime: time.UnixMilli(1_700_000_900_000)}
+	a.Records = a.Next - a.First
+	return a, nil
+}

@@ -1,0 +1,65 @@
+package cli
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	update "cistern/agent/rollout/upgrade"
+	updatetest "cistern/agent/rollout/upgrade/upgradetest"
+	"cistern/agent/status"
+	port "cistern/gossip/transport"
+	"cistern/gossip/transport/sitekey"
+)
+
+// handleUpdates lets a fake gateway run from a package.
+func handleUpdates(server *status.Server, u update.System) {
+	server.ReceiveUpdate = u.Receive
+	status.GetFlow.Handle(server, func(context.Context) (*status.Flow, error) { return new(status.Flow), nil })
+	status.InstallUpdate.Handle(server, func(ctx context.Context, o status.InstallOrder) error { return u.Install(ctx, o.Version) })
+	status.GetUpdateState.Handle(server, func(ctx context.Context) (*status.UpdateState, error) {
+		last := u.Last()
+		installed, err := u.Installed(ctx)
+		return &status.UpdateState{Package: installed, Gateway: "gateway-1", Last: last}, err
+	})
+}
+
+// openPort opens the site port of the next fake gateway.
+func (s *script) openPort(keyFile string) error {
+	key, err := sitekey.Load(filepath.Join(s.dir, keyFile))
+	if err != nil {
+		return err
+	}
+	if s.port, err = port.Listen("127.0.0.1:0", key, "gateway-1"); err == nil {
+		s.port.Logger = slog.New(slog.DiscardHandler)
+	}
+	return err
+}
+
+// installed lets the next fake gateway run from a package. It trusts the script's update.pub.
+func (s *script) installed(version string) error {
+	s.system = updatetest.Start(s, version, s.dir, func(next string) string {
+		if strings.Contains(next, "broken") {
+			return "it has ended 5 times"
+		}
+		return ""
+	})
+	return nil
+}
+
+// deb writes a package: args are its name, version, architecture, and if it is to be truncated, its size.
+func (s *script) deb(args []string) error {
+	path := filepath.Join(s.dir, args[0])
+	updatetest.WritePackage(s, path, args[1], args[2])
+	if len(args) < 4 {
+		return nil
+	}
+	size, err := strconv.ParseInt(args[3], 10, 64)
+	if err != nil {
+		return err
+	}
+	return os.Truncate(path, size)
+}

@@ -1,0 +1,309 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/config"
+	desk "cistern/agent/uplink/sender"
+	"cistern/bridge/downlink"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+)
+
+const sendHelp = `Send sends a command to a device through Kafka: an MQTT message, which the site
+fetches and delivers. It prints the delivery receipts as they come.
+
+    $ cistern send press-7/set '{"speed":3}' --site plant-7
+    pending at plant-7 14:02:11 · delivered to press-7 14:02:12
+
+The command is for the client that --device names, or else for one that is
+subscribed to exactly its topic. Without such a client it is rejected.
+
+It waits while the site has no uplink, or while a device with a persistent
+session is off, but no longer than its expiry. Stopping "send" does not take it
+back. Give a command that must not arrive late a short --expiry:
+
+    $ cistern send door/open '' --expiry 30s --site plant-7
+
+A PAYLOAD of - is read from stdin.
+
+Kafka is found as by "cistern fleet". The file in --config may also have the
+site in [gateway], and [downlink] as the gateways have it. Otherwise the Kafka
+topic is cistern.orders.SITE. You need permission to write this topic, and to
+read cistern-receipts.SITE. See docs/commands.md.
+
+Exit status: 0 delivered, or with --wait 0 stored by Kafka; 5 expired or
+rejected; 6 no result yet, so it may still arrive; 8 unknown: the device may
+have got it. After any other status nothing was sent.
+`
+
+// sendCommand holds the flags of `cistern send`.
+type sendCommand struct {
+	centre  centreFlags
+	desk    deskFlags
+	command desk.Command
+	json    bool
+}
+
+func newSend() *cobra.Command {
+	var s sendCommand
+	c := &cobra.Command{
+		Use:   "send TOPIC PAYLOAD",
+		Short: "send a command to a device, through Kafka",
+		Long:  sendHelp,
+		Args:  arguments(2, 2, "a TOPIC and a PAYLOAD"),
+		RunE:  s.run,
+	}
+	s.centre.add(c)
+	s.desk.add(c)
+	flags := c.Flags()
+	flags.Var((*durationFlag)(&s.command.Expiry), "expiry", "the `TIME` after which it expires (default 24h)")
+	flags.IntVar(&s.command.QoS, "qos", 1, "the `QOS`: 0, 1 or 2")
+	flags.BoolVar(&s.command.Retain, "retain", false, "keep it for later subscribers, by default for ever")
+	flags.StringVar(&s.command.Device, "device", "", "the client `ID` of the device")
+	takeBool(c, "json", &s.json)
+	return c
+}
+
+// deskFlags holds the flags of commands that send something through Kafka.
+type deskFlags struct {
+	site string
+	wait time.Duration
+}
+
+func (f *deskFlags) add(c *cobra.Command) {
+	c.Flags().StringVar(&f.site, "site", "", "the site's `NAME`, if not that of --config")
+	f.wait = time.Minute
+	c.Flags().Var((*durationFlag)(&f.wait), "wait", "the longest `TIME` to wait, or 0 (default 1m)")
+	c.Flags().Lookup("wait").DefValue = "0" // the help would print 1m0s
+}
+
+// durationFlag is a flag that takes the same durations as the configuration, such as 7d.
+type durationFlag time.Duration
+
+func (d *durationFlag) Type() string { return "duration" }
+
+func (d *durationFlag) String() string {
+	if *d == 0 {
+		return "0" // the help then prints no default
+	}
+	return time.Duration(*d).String()
+}
+
+func (d *durationFlag) Set(text string) error {
+	parsed, err := config.ParseDuration(text)
+	*d = durationFlag(parsed)
+	return err
+}
+
+func (s *sendCommand) run(c *cobra.Command, args []string) error {
+	o := &s.command
+	if err := s.readCommand(c, args[0], args[1]); err != nil {
+		return err
+	}
+	cfg, err := s.centre.load(s.desk.site)
+	if err != nil {
+		return err
+	}
+	if cfg.Downlink.Topic != "" && len(cfg.Downlink.Allow) > 0 && !cfg.Downlink.Allows(o.Topic) {
+		fmt.Fprintf(c.ErrOrStderr(), "note: allow in [downlink] of this file has no filter for %s; the site decides\n", printable(o.Topic))
+	}
+	sender, err := openSender(&cfg)
+	if err != nil {
+		return err
+	}
+	defer sender.Close()
+	line := &receiptLine{w: c.OutOrStdout(), site: cfg.Gateway.Site, json: s.json}
+	line.isTerminal = onTerminal(line.w) && !s.json
+	if err := give(c.Context(), sender, o, s.desk.wait > 0); err != nil {
+		return err
+	}
+	if s.desk.wait <= 0 {
+		return line.printSent(o)
+	}
+	ctx, cancel := context.WithTimeout(c.Context(), s.desk.wait)
+	defer cancel()
+	defer line.end()
+	return line.follow(ctx, sender, o)
+}
+
+// openSender is desk.Open with hints.
+func openSender(cfg *config.Config) (*desk.Sender, error) {
+	sender, err := desk.Open(cfg)
+	switch {
+	case errors.Is(err, desk.ErrNoSite):
+		return nil, usageError(`name it with --site, as site in [gateway] of its gateways has it; "default" is no name`, "%w", err)
+	case errors.Is(err, desk.ErrNotKafka):
+		return nil, usageError("to reach devices through an MQTT broker, see docs/bridges.md", "%w", err)
+	case err != nil:
+		return nil, usageError("", "%w", err)
+	}
+	return sender, nil
+}
+
+// readCommand completes and checks the command.
+func (s *sendCommand) readCommand(c *cobra.Command, topic, payload string) (err error) {
+	o := &s.command
+	o.ID, o.Topic, o.Payload = desk.NewID(), topic, []byte(payload)
+	switch {
+	case !message.IsTopic(topic) || topic[0] == '$':
+		return usageError("topics look like press-7/set, without + and #, and without $ in front", "%q is not a topic for a device", topic)
+	case len(topic) > downlink.MaxTopicBytes:
+		return usageError("", "the topic has %s bytes; at most %s are allowed", human.Count(len(topic)), human.Count(downlink.MaxTopicBytes))
+	case c.Flags().Changed("device") && o.Device == "":
+		return usageError("leave it out to address a client that is subscribed to exactly the topic", "--device is empty")
+	case o.QoS < 0 || o.QoS > 2:
+		return usageError("", "--qos is %d; allowed are 0, 1 and 2", o.QoS)
+	case c.Flags().Changed("expiry") && (o.Expiry < time.Second || o.Expiry%time.Second != 0):
+		return usageError("the default is 24h", "--expiry is %s; allowed are whole seconds, 1s or more", o.Expiry)
+	}
+	if payload == "-" {
+		if o.Payload, err = io.ReadAll(io.LimitReader(c.InOrStdin(), metadata.BatchBytesMax)); err != nil {
+			return err
+		}
+	}
+	if len(o.Payload) > downlink.MaxCommandBytes {
+		return usageError("", "the payload is too large: a command may have %s bytes", human.Count(downlink.MaxCommandBytes))
+	}
+	return nil
+}
+
+// give gives a command to Kafka. With watch, sender.Receipt then returns its receipts.
+func give(ctx context.Context, sender *desk.Sender, o *desk.Command, watch bool) (err error) {
+	if watch {
+		err = sender.Watch(ctx, o.ID)
+	}
+	if err == nil {
+		err = sender.Send(ctx, o)
+	}
+	if errors.Is(err, desk.ErrUnclear) {
+		return &exitError{err, "if you send it again, it may arrive twice; its id in receipts is " + o.ID, exitWaiting}
+	}
+	return fleetError(err)
+}
+
+// receiptLine prints the receipts of a command: on a terminal in one line that grows, otherwise one in each line.
+type receiptLine struct {
+	w                io.Writer
+	site             string
+	json, isTerminal bool
+	steps            []string
+}
+
+// receiptSource is the part of desk.Sender that reads receipts.
+type receiptSource interface {
+	Receipt(ctx context.Context) (downlink.Receipt, error)
+}
+
+// follow prints the receipts until one has a final state. It returns nil if the command was delivered.
+func (l *receiptLine) follow(ctx context.Context, receipts receiptSource, o *desk.Command) error {
+	l.draw("waiting for " + l.site)
+	for {
+		r, err := receipts.Receipt(ctx)
+		switch isPending := len(l.steps) > 0; {
+		case err != nil:
+			return stillWaits(o, l.site, isPending, err)
+		case r.State == downlink.Pending && !isPending:
+			l.print(&r)
+			l.draw("waiting for " + cmp.Or(o.Device, "the device"))
+		case r.State.IsFinal():
+			l.print(&r)
+			return failureOf(&r)
+		}
+	}
+}
+
+// failureOf returns the error for a final state, or nil if the command was delivered.
+func failureOf(r *downlink.Receipt) error {
+	switch reason := printable(r.Reason); r.State {
+	case downlink.Expired:
+		return &exitError{fmt.Errorf("the command has expired: %s", reason), "", exitRefused}
+	case downlink.Rejected:
+		return &exitError{fmt.Errorf("the command is rejected: %s", reason), "", exitRefused}
+	case downlink.Unknown:
+		return &exitError{fmt.Errorf("it is unknown whether the command has arrived: %s", reason), "it may have been carried out, so check that before you send it again", exitUnknown}
+	}
+	return nil
+}
+
+// stillWaits returns the error for a command without a result. cause has ended the wait.
+func stillWaits(o *desk.Command, site string, isPending bool, cause error) error {
+	err := fmt.Errorf("no receipt yet: the command stays in Kafka until %s fetches it", site)
+	if isPending {
+		err = fmt.Errorf("not delivered yet: the command is pending at %s", site)
+	}
+	if !errors.Is(cause, context.Canceled) && !errors.Is(cause, context.DeadlineExceeded) {
+		err = fmt.Errorf("the command is in Kafka, but its receipts can't be read: %w", cause)
+	}
+	end := "it expires " + human.Age(cmp.Or(o.Expiry, downlink.DefaultExpiry)) + " after it was sent"
+	if o.Retain && o.Expiry == 0 {
+		end = "it is retained, and doesn't expire"
+	}
+	return &exitError{err, fmt.Sprintf("it may still arrive, so a second one could be carried out too; %s, and its id in receipts is %s", end, o.ID), exitWaiting}
+}
+
+// printSent prints that Kafka has the command.
+func (l *receiptLine) printSent(o *desk.Command) error {
+	if l.json {
+		return json.NewEncoder(l.w).Encode(map[string]string{"id": o.ID, "site": l.site, "topic": o.Topic})
+	}
+	return writeLine(l.w, "in Kafka for %s, with the id %s", l.site, o.ID)
+}
+
+func (l *receiptLine) print(r *downlink.Receipt) {
+	step := describeReceipt(r, time.Now())
+	l.steps = append(l.steps, step)
+	if l.json {
+		_ = json.NewEncoder(l.w).Encode(r) // the exit status has the result too
+	} else if !l.isTerminal {
+		fmt.Fprintln(l.w, step)
+	}
+}
+
+// draw overwrites the line on a terminal. next is the step that is missing, or "".
+func (l *receiptLine) draw(next string) {
+	if !l.isTerminal {
+		return
+	}
+	steps := l.steps
+	if next != "" {
+		steps = append(slices.Clip(steps), newColors(l.w).dim(next))
+	}
+	fmt.Fprintf(l.w, "\r%s\x1b[K", strings.Join(steps, " · "))
+}
+
+// end ends the line on a terminal.
+func (l *receiptLine) end() {
+	l.draw("")
+	if l.isTerminal && len(l.steps) > 0 {
+		fmt.Fprintln(l.w)
+	}
+}
+
+// describeReceipt returns a text like "delivered to press-7 14:02:12". The time is by the site's clock. It has a date if that is not today.
+func describeReceipt(r *downlink.Receipt, now time.Time) string {
+	step := fmt.Sprintf("%s at %s", r.State, r.Site)
+	if r.Client != "" {
+		verb := map[downlink.State]string{downlink.Delivered: "delivered to", downlink.Rejected: "rejected by"}[r.State]
+		step = cmp.Or(verb, "sent to") + " " + r.Client
+	}
+	if r.User != "" {
+		step += " (user " + r.User + ")"
+	}
+	at, layout := r.Time.In(now.Location()), time.TimeOnly
+	if at.Format(time.DateOnly) != now.Format(time.DateOnly) {
+		layout = time.DateTime
+	}
+	return printable(step) + " " + at.Format(layout)
+}

@@ -1,0 +1,95 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"cistern/agent/config"
+	"cistern/agent/host/listen"
+	"cistern/agent/host/process"
+	"cistern/agent/install/service"
+	"cistern/agent/status"
+	"cistern/gossip/base/sys"
+)
+
+// serviceOf returns the package's service if a configuration is in its folder, or nil.
+func serviceOf(file string) *service.Service {
+	s, err := service.Find()
+	if err != nil || file == "" || !sys.SameFile(s.Folder, filepath.Dir(file)) {
+		return nil
+	}
+	return s
+}
+
+// explainService replaces the error of a command that can't reach the package's gateway by one with the reason and the next step.
+// It returns other errors unchanged.
+func (f *gatewayFlags) explainService(err error) error {
+	isDenied := errors.Is(err, fs.ErrPermission) && os.Getuid() != 0
+	if !isDenied && !errors.Is(err, status.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
+		return err
+	}
+	s := serviceOf(f.config)
+	if s == nil || filepath.Base(f.config) != config.MainFile {
+		return err
+	}
+	hint, reason := s.Failure()
+	if isDenied {
+		if reason != nil {
+			reason = fmt.Errorf("the service does not run: %w\n  %s", reason, hint)
+			return &exitError{wrapLines(reason), "`sudo cistern status` shows more", exitNotRunning}
+		}
+		if s.State(service.Unit).Active == "active" {
+			err = errors.New("the service runs, and answers only to root")
+		}
+		return withHint(err, "run the same command with sudo: `sudo cistern "+strings.Join(os.Args[1:], " ")+"`\nhint: "+remoteHint)
+	}
+	if obstacle := s.FindObstacle(); obstacle != nil {
+		return &exitError{wrapLines(fmt.Errorf("the service does not run, and %w", asObstacles(obstacle))), "", exitNotRunning}
+	}
+	switch {
+	case reason != nil:
+		return &exitError{fmt.Errorf("the service does not run; its last start has failed: %w", reason),
+			cmp.Or(hint, "`sudo systemctl restart cistern` tries again; `journalctl -u cistern` shows the log"), exitNotRunning}
+	case !s.HasSystemd():
+		return &exitError{err, "systemd is not running, so start the gateway by hand: `" + s.StartByHand() + "`", exitNotRunning}
+	}
+	return err
+}
+
+// asObstacles returns an error in the form of a list of obstacles.
+func asObstacles(err error) error {
+	list := err.Error()
+	if _, ok := errors.AsType[service.Obstacles](err); ok {
+		_, list, _ = strings.Cut(list, "\n  ")
+	}
+	return errors.New("can't start:\n  " + list)
+}
+
+// wrapLines returns an error whose long lines are wrapped, and keep their indentation.
+func wrapLines(err error) error {
+	var all []string
+	for line := range strings.SplitSeq(strings.TrimSpace(err.Error()), "\n") {
+		indent := line[:len(line)-len(strings.TrimLeft(line, " "))]
+		for _, part := range wrap(line, screenWidth-len("cistern: ")) {
+			all = append(all, indent+part)
+		}
+	}
+	return errors.New(strings.Join(all, "\n"))
+}
+
+// endService reports the error of a gateway to systemd, if that runs it. It returns the error with exitNoRestart if only an
+// operator should start the service again. All other errors may end by themselves, also those of the configuration: its file or
+// the host name may come later in the boot.
+func endService(err error) error {
+	var text strings.Builder
+	printError(&text, err)
+	if err == nil || !process.ReportFailure(strings.TrimSpace(text.String())) || !listen.LeavesPort(err) {
+		return err
+	}
+	return &exitError{err, classify(err).hint, exitNoRestart}
+}

@@ -1,0 +1,136 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/config"
+	settings "cistern/agent/config/siteconfig"
+	desk "cistern/agent/uplink/sender"
+	"cistern/bridge/downlink"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/transport/sitekey"
+)
+
+// throughCentre holds the flags with which a command sends its change of settings as an order.
+type throughCentre struct {
+	isSet bool
+	desk  deskFlags
+}
+
+func (t *throughCentre) add(c *cobra.Command) {
+	c.Flags().BoolVar(&t.isSet, "through-centre", false, "for a site that you can't reach")
+	t.desk.add(c)
+}
+
+// checkFlags returns an error for flags that have no effect with the chosen way. They could name another site than the one that changes.
+func (t *throughCentre) checkFlags(c *cobra.Command) error {
+	for _, name := range []string{"site", "wait"} {
+		if !t.isSet && c.Flags().Changed(name) {
+			return usageError("", "--%s needs --through-centre", name)
+		}
+	}
+	for _, name := range []string{"gateway", "data", "overlay"} {
+		if t.isSet && c.Flags().Changed(name) {
+			return usageError("name the site with --site", "--%s and --through-centre exclude each other", name)
+		}
+	}
+	return nil
+}
+
+// send sends an order, and waits until the site has taken it on trial.
+func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *settings.Order) error {
+	if o.Trial < settings.TrialMin || o.Trial > settings.TrialMax {
+		return usageError("", "--within is %s; allowed are %s to %s", o.Trial, settings.TrialMin, human.Age(settings.TrialMax))
+	}
+	cfg, err := (&centreFlags{config: gateway.config}).load(t.desk.site)
+	if errors.Is(err, errNoCentre) {
+		return usageError("name a file with [uplink] and [downlink] in --config", "%w", err)
+	}
+	if err != nil {
+		return err
+	}
+	centre, err := openSender(&cfg)
+	if err != nil {
+		return err
+	}
+	defer centre.Close()
+	sealed, err := seal(c.Context(), &gateway.remote, &cfg, o)
+	if err != nil {
+		return err
+	}
+	order := &desk.Command{ID: desk.NewID(), Topic: downlink.RequestPrefix + settings.OrderTopic, Payload: sealed, QoS: 1}
+	if err := give(c.Context(), centre, order, t.desk.wait > 0); err != nil {
+		return err
+	}
+	newProgress(c).printLine("revision %d is at the centre", o.Revision)
+	if t.desk.wait <= 0 {
+		return printf(c, "%s\n", whereResultIs(&cfg))
+	}
+	return t.awaitAnswer(c, centre, &cfg)
+}
+
+func whereResultIs(cfg *config.Config) string {
+	return "`cistern fleet --site " + cfg.Gateway.Site + "` shows the result"
+}
+
+// awaitAnswer prints the site's answer to the order.
+func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *desk.Sender, cfg *config.Config) error {
+	site := cfg.Gateway.Site
+	ctx, cancel := context.WithTimeout(c.Context(), t.desk.wait)
+	defer cancel()
+	r, err := centre.Receipt(ctx)
+	if err != nil {
+		if errors.Is(err, ctx.Err()) {
+			err = fmt.Errorf("%s has not answered yet", site)
+		}
+		return &exitError{err, "the site fetches the change and tries it by itself; " + whereResultIs(cfg), exitWaiting}
+	}
+	if err := failureOf(&r); err != nil {
+		return err
+	}
+	var outcome settings.Outcome
+	if err := json.Unmarshal(r.Answer, &outcome); err != nil {
+		return &exitError{errors.New("the site's answer can't be read"), whereResultIs(cfg), exitWaiting}
+	}
+	switch line := site + ": " + describeOutcome(outcome); outcome.State {
+	case settings.OnTrial:
+		return printf(c, "%s\n%s\n", line, whereResultIs(cfg))
+	case settings.Kept: // a restart has delayed the answer
+		return printf(c, "%s\n", line)
+	default:
+		return &exitError{errors.New(line), "", exitRefused}
+	}
+}
+
+// seal gives an order its site and revision, and returns it signed and encrypted.
+func seal(ctx context.Context, keys *remote, cfg *config.Config, o *settings.Order) ([]byte, error) {
+	by, err := keys.operator.load()
+	if err != nil {
+		return nil, err
+	}
+	if by == nil {
+		return nil, usageError("name it with --operator-key", "a change through the centre needs an operator's key")
+	}
+	file := cmp.Or(keys.keyFile, cfg.Site.KeyFile, os.Getenv(keyFileEnv))
+	if file == "" {
+		return nil, usageError("name the key file with --key-file; it encrypts the change", "the site's key is missing")
+	}
+	siteKey, err := sitekey.Load(file)
+	if err != nil {
+		return nil, usageError("", "%w", err)
+	}
+	o.Site, o.Revision = cfg.Gateway.Site, time.Now().Unix()+1
+	if err := retry.Sleep(ctx, time.Until(time.Unix(o.Revision, 0))); err != nil { // so the next command has a higher revision
+		return nil, err
+	}
+	return o.Seal(by, siteKey)
+}

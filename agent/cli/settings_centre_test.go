@@ -1,0 +1,79 @@
+package cli
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
+	"cistern/gossip/transport/sitekey"
+)
+
+// remoteSite is a site of one, whose operator only reaches the centre.
+type remoteSite struct {
+	*script
+	file string
+}
+
+func startRemoteSite(t *testing.T, centre string) *remoteSite {
+	s := newScript(t)
+	key, err := operator.Generate("anna")
+	await.NoError(t, err)
+	await.NoError(t, key.Save(filepath.Join(s.dir, "operator.key")))
+	await.NoError(t, sitekey.Key{1}.Save(filepath.Join(s.dir, "site.key")))
+	return &remoteSite{s, startWithDownlink(t, s, centre+fmt.Sprintf("[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:%d'\nlisten = %q\nbootstrap_expect = 1\noperators = [%q]\n",
+		porttest.Number(t), porttest.Reserve(t), key.Public()))}
+}
+
+func (s *remoteSite) set(exit int, output string, args ...string) {
+	s.Helper()
+	expectRun(s.T, "", exit, output, append([]string{"config", "set", "--through-centre", "--config", s.file, "--operator-key", filepath.Join(s.dir, "operator.key")}, args...)...)
+}
+
+// awaitReport waits until `cistern fleet` shows an outcome.
+func (s *remoteSite) awaitReport(outcome string) {
+	s.Helper()
+	want := regexp.MustCompile(`settings revision \d+ is ` + outcome)
+	await.True(s, func() bool {
+		var out bytes.Buffer
+		execute(s.Context(), []string{"fleet", "--config", s.file, "--site", "plant-7"}, stdio{nil, &out, &out})
+		return want.MatchString(strings.Join(strings.Fields(out.String()), " "))
+	}, "the report to say %q", outcome)
+}
+
+// Two changes wait at the centre while the site is off. The site confirms them by itself.
+func TestSettingsThroughCentreAreKept(t *testing.T) {
+	t.Parallel()
+	s := startRemoteSite(t, kafkaCentre(t))
+	await.NoError(t, s.end(os.Interrupt))
+	rules := filepath.Join(t.TempDir(), "rules")
+	await.NoError(t, os.WriteFile(rules, []byte("topic readwrite a/#\n"), 0o600))
+	s.set(exitWaiting, `^revision \d+ is at the centre\ncistern: plant-7 has not answered yet\nhint: the site fetches`, "mqtt.acl_file="+rules, "--wait", "1ms")
+	s.set(exitOK, "^revision \\d+ is at the centre\n`cistern fleet --site plant-7` shows the result\n$", "log.level=debug", "--wait", "0")
+	await.NoError(t, s.start(nil))
+	await.True(t, func() bool {
+		return s.cistern(succeeds, []string{"config", "show", "--site-only"}) == nil && strings.Contains(s.stdout, "level = 'debug'\n\n[mqtt]\nacl_file = 'rules'")
+	}, "both changes to be confirmed")
+	s.awaitReport("kept")
+
+	s.set(exitRefused, `the command is rejected: downlink.topic can't be changed through the centre`, "downlink.topic=other")
+	s.awaitReport("refused: downlink.topic")
+	s.set(exitUsage, "exclude each other", "log.level=warn", "--gateway", "10.0.0.1")
+	expectRun(t, "", exitUsage, "--site needs --through-centre", "config", "set", "log.level=warn", "--site", "plant-9")
+
+	await.NoError(t, s.cistern(succeeds, []string{"config", "unset", "log.level"})) // the usual way goes on from there
+}
+
+func TestSettingsThatCutTheUplinkGoBack(t *testing.T) {
+	t.Parallel()
+	s := startRemoteSite(t, kafkaCentre(t))
+	s.set(exitOK, "", "uplink.kafka.brokers=[127.0.0.1:1]", "--within", "5s", "--wait", "0")
+	s.awaitReport("taken back: .*after 5s (the upstream is reached by 0 gateways|no gateway reads commands|.* did not run it)") // the latter on a busy machine
+	expectRun(t, "", exitRefused, "rejected at plant-7", "send", "door/open", "", "--config", s.file)
+}

@@ -1,0 +1,223 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
+)
+
+// confirmForeign asks for a confirmation if the site's settings lack a signature of this operator, since a change signs all of
+// them. A stolen gateway may have sent false ones.
+func confirmForeign(c *cobra.Command, now *settings.Document, key *operator.Key) error {
+	if key == nil || now.HasSameSettings(new(settings.Document)) || now.Verify(operator.PublicKeys{key.Public()}) == nil {
+		return nil
+	}
+	w := c.ErrOrStderr()
+	fmt.Fprintln(w, "The settings of this site are not signed with your key. Your change signs all of them:")
+	for line := range strings.Lines(now.Text) {
+		fmt.Fprintln(w, "    "+printable(strings.TrimRight(line, "\n")))
+	}
+	for _, name := range slices.Sorted(maps.Keys(now.Files)) {
+		fmt.Fprintf(w, "    file %s, SHA-256 %s\n", printable(name), printable(now.Files[name].SHA256))
+	}
+	return confirm(c, "sign")
+}
+
+// settingsTrial follows the trial of a document, and confirms it.
+type settingsTrial struct {
+	client   *status.Client
+	key      *operator.Key // nil if the operator has none
+	document *settings.Document
+	progress *progress
+	printed  map[string]string // the last line of each gateway
+	force    bool              // see status.Proposal
+	waitsFor string            // the last reason that was printed
+
+	mayBeConfirmed bool // a confirmation had no answer
+}
+
+// cancelTimeout is for cancelling a trial, also after Ctrl-C.
+const cancelTimeout = 20 * time.Second
+
+// run proposes the document, waits until all gateways run it, and confirms it. After an error it cancels the trial.
+func (t *settingsTrial) run(called context.Context) error {
+	t.sign(t.document)
+	if err := status.ProposeSettings.Send(called, t.client, status.Proposal{Document: *t.document, Force: t.force}); err != nil {
+		if isUnclear(err) {
+			return withHint(err, "`cistern config show` shows whether the change is on trial; `cistern config cancel` takes it back")
+		}
+		return withHint(err, "nothing was changed")
+	}
+	ctx, done := context.WithTimeout(called, t.document.Trial)
+	defer done()
+	err := t.confirm(ctx)
+	if err == nil {
+		return nil
+	}
+	if called.Err() != nil {
+		err = errors.New("interrupted: the change is not confirmed")
+	}
+	return t.takeBack(context.WithoutCancel(called), err)
+}
+
+// isUnclear reports whether a gateway may have carried out an order although it failed with err.
+func isUnclear(err error) bool {
+	e, isNetwork := errors.AsType[net.Error](err)
+	return isNetwork && e.Timeout() || errors.Is(err, context.Canceled) || errors.Is(err, status.ErrHungUp) || strings.Contains(err.Error(), "may still be made")
+}
+
+// takeBack cancels the trial, and returns reason with its result. It returns nil if the site has confirmed the change: the
+// answer to the confirmation was lost. The confirmation is stored before the cancellation, since one gateway sends both.
+func (t *settingsTrial) takeBack(ctx context.Context, reason error) error {
+	ctx, done := context.WithTimeout(ctx, cancelTimeout)
+	defer done()
+	for {
+		cancelErr := status.CancelSettings.Send(ctx, t.client, settings.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
+		site, err := status.GetSettings.Send(ctx, t.client)
+		switch {
+		case err == nil && t.isInEffect(site):
+			return nil
+		case err == nil && cancelErr == nil:
+			return withHint(reason, "the gateways return to their former settings")
+		case retry.Sleep(ctx, pollInterval) == nil:
+		case t.mayBeConfirmed:
+			return withHint(reason, "the site may have confirmed it nevertheless: `cistern config show` shows that when a gateway answers")
+		default:
+			return withHint(reason, fmt.Sprintf("the gateways return to their former settings by themselves, within %s", human.Age(t.document.Trial)))
+		}
+	}
+}
+
+// isInEffect reports whether the site has confirmed the document, and prints that.
+func (t *settingsTrial) isInEffect(site *settings.Site) bool {
+	if site.Confirmed == nil || site.Confirmed.Revision != t.document.Revision {
+		return false
+	}
+	t.progress.printLine("revision %d is in effect on %s", t.document.Revision, human.Plural(len(site.Alive), "gateway"))
+	return true
+}
+
+// confirm waits until every gateway that is up runs the document, and confirms it. Each request has a new connection, so
+// the operator is not locked out.
+func (t *settingsTrial) confirm(ctx context.Context) error {
+	revision := t.document.Revision
+	reason := ""
+	note := func(err error) { // the end of the trial also ends a request, but that is no reason
+		if ctx.Err() == nil || reason == "" {
+			reason = err.Error()
+		}
+	}
+	for {
+		site, err := status.GetSettings.Send(ctx, t.client)
+		if err != nil {
+			note(err)
+		} else {
+			if err := t.show(site); err != nil {
+				return err
+			}
+			if t.isInEffect(site) {
+				return nil
+			}
+			if missing := site.Missing(revision); len(missing) > 0 {
+				reason = notInTime(site, missing)
+			} else if err := t.commitIfHealthy(ctx); err != nil {
+				note(err)
+			} else {
+				reason = "the site has not stored the confirmation"
+				if site, err := status.GetSettings.Send(ctx, t.client); err == nil && t.isInEffect(site) {
+					return nil
+				}
+			}
+		}
+		if retry.Sleep(ctx, pollInterval) != nil {
+			return fmt.Errorf("the change is not confirmed: %s", reason)
+		}
+	}
+}
+
+// notInTime returns an error text for gateways that don't run the document.
+func notInTime(site *settings.Site, missing []string) string {
+	var all []string
+	for _, name := range missing {
+		if r := site.Reports[name]; r.Reason != "" {
+			name += " (" + printable(human.OneLine(r.Reason)) + ")"
+		}
+		all = append(all, name)
+	}
+	return strings.Join(all, ", ") + " did not run it in time"
+}
+
+// commitIfHealthy confirms the document if the site passes its health check. Otherwise the error says what does not flow.
+func (t *settingsTrial) commitIfHealthy(ctx context.Context) error {
+	health, err := status.CheckRollout.Send(ctx, t.client)
+	if err != nil {
+		return err
+	}
+	if health.Missing != "" {
+		missing := printable(human.OneLine(health.Missing))
+		t.printWait(missing)
+		return errors.New(missing)
+	}
+	err = t.sendConfirmation(ctx)
+	t.mayBeConfirmed = t.mayBeConfirmed || err != nil && isUnclear(err)
+	if err == nil && health.IsUpstreamUnchecked && !t.force {
+		t.progress.printLine("not checked: the upstream, since it was not connected before; see `cistern status`")
+	}
+	return err
+}
+
+// printWait prints the reason for which the command waits, once.
+func (t *settingsTrial) printWait(reason string) {
+	if reason != t.waitsFor && reason != status.Watching {
+		t.waitsFor = reason
+		t.progress.printLine("waiting: %s (--force skips this check)", reason)
+	}
+}
+
+// sign signs a document, if the operator has a key.
+func (t *settingsTrial) sign(d *settings.Document) {
+	if t.key != nil {
+		d.Sign(t.key)
+	}
+}
+
+// sendConfirmation confirms the document.
+func (t *settingsTrial) sendConfirmation(ctx context.Context) error {
+	confirmed := t.document.WithoutContent()
+	confirmed.Confirmed = true
+	t.sign(confirmed)
+	return status.ConfirmSettings.Send(ctx, t.client, *confirmed)
+}
+
+// show prints the gateways' progress. It returns an error if one of them has refused the document.
+func (t *settingsTrial) show(site *settings.Site) error {
+	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
+		r := site.Reports[name]
+		if r.Revision != t.document.Revision {
+			continue
+		}
+		if r.Phase == settings.Refused {
+			return fmt.Errorf("%s %s", name, describeReport(r))
+		}
+		short := r
+		short.Reason = ""
+		if line := describeReport(short); r.Phase != settings.Ready && t.printed[name] != line {
+			t.printed[name] = line
+			t.progress.printLine("%s: %s", name, line)
+		}
+	}
+	return nil
+}

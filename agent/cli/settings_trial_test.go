@@ -1,0 +1,118 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/spf13/cobra"
+
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/await"
+)
+
+// fakeSettings is a site of one gateway that runs each document at once. It is cut off from the others while it is asked to
+// confirm one: the answer is an error, and the order is lost or carried out later.
+type fakeSettings struct {
+	site      settings.Site
+	isLost    bool
+	confirmed *settings.Document // carried out before the cancellation
+}
+
+func (f *fakeSettings) Settings(context.Context) (*settings.Site, error) { return &f.site, nil }
+
+func (f *fakeSettings) Propose(_ context.Context, p status.Proposal) error {
+	d := p.Document
+	f.site.Proposed = &d
+	f.site.Reports = map[string]settings.Report{"a": {Revision: d.Revision, Phase: settings.Running}}
+	return nil
+}
+
+func (f *fakeSettings) Confirm(_ context.Context, d settings.Document) error {
+	if !f.isLost {
+		f.confirmed = &d
+	}
+	return errors.New("the change is not confirmed yet, and may still be made")
+}
+
+func (f *fakeSettings) Cancel(_ context.Context, c settings.Cancellation) error {
+	f.site.Confirmed = f.confirmed
+	if f.site.Confirmed != nil {
+		return errors.New("not on trial")
+	}
+	f.site.Cancelled = c
+	return nil
+}
+
+// A command whose confirmation had no answer reports whether the change is in effect.
+func TestLostConfirmation(t *testing.T) {
+	for _, isLost := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			site := &fakeSettings{site: settings.Site{Alive: []string{"a"}}, isLost: isLost}
+			l := newPipeListener()
+			server := &status.Server{Remote: l, AdmitOperator: admitAll}
+			status.GetSettings.Handle(server, site.Settings)
+			status.ProposeSettings.Handle(server, site.Propose)
+			status.CheckRollout.Handle(server, func(context.Context) (status.RolloutHealth, error) { return status.RolloutHealth{}, nil })
+			status.ConfirmSettings.Handle(server, site.Confirm)
+			status.CancelSettings.Handle(server, site.Cancel)
+			serve(t, server)
+			var out strings.Builder
+			trial := &settingsTrial{client: status.NewRemoteClient("a", l.dial), document: &settings.Document{Revision: 1, Trial: settings.TrialDefault},
+				progress: &progress{out: &out, meter: io.Discard}, printed: map[string]string{}}
+			err := trial.run(t.Context())
+			if isInEffect := strings.Contains(out.String(), "revision 1 is in effect"); isInEffect == isLost || (err != nil) != isLost {
+				t.Errorf("lost %v: got %v, and the output\n%s", isLost, err, out.String())
+			}
+		})
+	}
+}
+
+// TestConfirmForeign: a stolen gateway may return invented settings, which the operator would sign with the next change.
+func TestConfirmForeign(t *testing.T) {
+	own, err := operator.Generate("anna")
+	await.NoError(t, err)
+	other, err := operator.Generate("ben")
+	await.NoError(t, err)
+	if err := confirmForeign(&cobra.Command{}, new(settings.Document), own); err != nil {
+		t.Errorf("no settings yet: %v", err)
+	}
+	for name, test := range map[string]struct {
+		signer, key *operator.Key
+		revision    int64
+		answer      string
+		wantAsk     bool
+		wantErr     bool
+	}{
+		"own settings":           {own, own, 3, "", false, false},
+		"revision 0":             {nil, own, 0, "no\n", true, true},
+		"operator without a key": {nil, nil, 3, "", false, false},
+		"other operator":         {other, own, 3, "sign\n", true, false},
+		"other operator, no":     {other, own, 3, "\n", true, true},
+		"no signature":           {nil, own, 3, "no\n", true, true},
+	} {
+		d := &settings.Document{Revision: test.revision, Text: "[uplink.kafka]\nbrokers = ['thief\x1b[2K']\n",
+			Files: map[string]settings.File{"users": settings.NewFile([]byte("evil"))}}
+		if test.signer != nil {
+			d.Sign(test.signer)
+		}
+		var out bytes.Buffer
+		c := &cobra.Command{}
+		c.SetContext(t.Context())
+		c.SetIn(strings.NewReader(test.answer))
+		c.SetErr(&out)
+		if err := confirmForeign(c, d, test.key); (err != nil) != test.wantErr {
+			t.Errorf("%s: got error %v, want one: %t", name, err, test.wantErr)
+		}
+		isShown := strings.Contains(out.String(), `brokers = ['thief\x1b[2K']`) && strings.Contains(out.String(), "file users, SHA-256 ")
+		if isShown != test.wantAsk || strings.Contains(out.String(), "\x1b") {
+			t.Errorf("%s: got output %q", name, out.String())
+		}
+	}
+}

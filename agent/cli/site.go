@@ -1,0 +1,163 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/fleet"
+	"cistern/agent/status"
+	"cistern/gossip/base/human"
+	floating "cistern/gossip/vip"
+)
+
+const siteHelp = `Site lists the gateways of the site as the running gateway sees them: their
+state, the partitions that each leads and replicates, and the quorum.
+
+    $ cistern site
+    $ cistern site --json | jq '.members[] | select(.state != "alive") | .name'
+
+"site init" makes a new site, and "site invite" with "site join" adds a gateway.
+
+The STATE of a gateway is one of these:
+
+    alive     it answers
+    suspect   it did not answer, and may be dead
+    dead      it has not answered for some time
+    left      it was stopped
+    unknown   it was not seen since the queried gateway started
+
+A fenced gateway leads no partition, and confirmations do not wait for its
+replicas. An evacuated gateway leads no partition because an operator ordered
+it. FREE is the free space on its flash. --wide adds zone, version, address and
+the gateway's role in the quorum.
+`
+
+func newSite() *cobra.Command {
+	c := viewCommand(&cobra.Command{
+		Use:   "site",
+		Short: "list the gateways of a site, and manage them",
+		Long:  siteHelp,
+		Args:  subcommands,
+	}, func(d *status.Document, _ *fleet.View) (any, error) { return chooseSite(d, nil) }, showSite)
+	c.AddCommand(newSiteInit(), newSiteInvite(), newSiteJoin(), newSiteKey(), newSiteEvacuate(), newSiteRemove())
+	return c
+}
+
+func chooseSite(d *status.Document, _ []string) (*status.Site, error) {
+	if d.Site == nil {
+		return nil, status.ErrNoSite
+	}
+	return d.Site, nil
+}
+
+// siteStatus returns the status of a running gateway that has a site.
+func siteStatus(ctx context.Context, client *status.Client) (*status.Document, error) {
+	d, err := client.Status(ctx)
+	if err == nil && d.Site == nil {
+		return nil, status.ErrNoSite
+	}
+	return d, err
+}
+
+func findMember(s *status.Site, name string) (*status.Member, error) {
+	if m := s.Member(name); m != nil {
+		return m, nil
+	}
+	return nil, errNoMember(name, s.Names(func(*status.Member) bool { return true }))
+}
+
+func errNoMember(name string, members []string) error {
+	return withHint(fmt.Errorf("the site has no gateway %q", name), "it has "+strings.Join(members, ", "))
+}
+
+func showSite(b *strings.Builder, p colors, d *status.Document, v *fleet.View, wide bool) {
+	s := d.Site
+	showVerdict(b, p, v)
+	b.WriteByte('\n')
+	writeLine(b, "%s: %s", p.bold(s.Name), quorumLine(s))
+	if s.Address != nil {
+		writeLine(b, "address %s", addressLine(s.Address))
+	}
+	t := table{left: []int{1, 5, 7}}
+	head := []string{"GATEWAY", "STATE", "FOR", "LEADS", "REPLICAS", "UPLINK", "FREE", ""}
+	if wide {
+		t = table{left: []int{1, 5, 7, 8, 9, 10}, wide: true}
+		head = append(head[:7], "ZONE", "VERSION", "ADDRESS", "")
+	}
+	t.row(head...)
+	for i := range s.Members {
+		m := &s.Members[i]
+		since := "-"
+		if !m.Since.IsZero() {
+			since = human.Age(time.Since(m.Since))
+		}
+		cells := []string{m.Name, m.State, since, human.Count(m.Leads), human.Count(m.Replicas), uplink(m), freeFlash(m)}
+		if wide {
+			cells = append(cells, orDash(printable(m.Zone)), orDash(printable(m.Version)), orDash(printable(m.Address)))
+		}
+		t.row(append(cells, strings.Join(memberNotes(m, wide), ", "))...)
+	}
+	b.WriteByte('\n')
+	t.write(b)
+}
+
+// uplink returns the state of a gateway's uplink. The last report of one that does not run is old.
+func uplink(m *status.Member) string {
+	if m.State == status.MemberDead || m.State == status.MemberLeft {
+		return "-"
+	}
+	return orDash(printable(m.Uplink))
+}
+
+func freeFlash(m *status.Member) string {
+	switch {
+	case m.FlashLatched:
+		return "failed"
+	case m.Uplink == "": // no report yet
+		return "-"
+	}
+	return human.Bytes(m.FlashFree)
+}
+
+// memberNotes returns the notes in a gateway's row. If all is true, they include its role in the
+// quorum.
+func memberNotes(m *status.Member, all bool) []string {
+	var notes []string
+	for _, n := range []struct {
+		isTrue bool
+		text   string
+	}{
+		{m.Self, "this gateway"}, {m.Fenced, "fenced"}, {m.Evacuated, "evacuated"}, {m.ID == 0, "not registered"},
+		{all && m.QuorumLeader, "leads the quorum"}, {all && m.Voter && !m.QuorumLeader, "votes"},
+	} {
+		if n.isTrue {
+			notes = append(notes, n.text)
+		}
+	}
+	return notes
+}
+
+// addressLine returns the site's address for devices, and its holder.
+func addressLine(a *floating.Status) string {
+	return printable(a.Address + ", held by " + cmp.Or(a.Holder, "no gateway"))
+}
+
+// quorumLine returns the number of gateways that are alive, and the state of the quorum.
+func quorumLine(s *status.Site) string {
+	alive, voters := len(s.Alive()), s.VotersInTouch()
+	line := fmt.Sprintf("%d of %s alive", alive, human.Plural(len(s.Members), "gateway"))
+	switch {
+	case !s.Formed:
+		return line + ", the site is not formed yet"
+	case s.Quorum.HasQuorum && s.Quorum.Leader != "":
+		return line + fmt.Sprintf(", quorum led by %s (term %d)", s.Quorum.Leader, s.Quorum.Term)
+	case 2*voters <= len(s.Quorum.Voters):
+		return line + fmt.Sprintf(", no majority: %d of %s in touch (%s)", voters, human.Plural(len(s.Quorum.Voters), "voter"), strings.Join(s.Quorum.Voters, ", "))
+	}
+	return line + ", electing a quorum leader"
+}

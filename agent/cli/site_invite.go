@@ -1,0 +1,108 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	owner "cistern/agent/host/privdrop"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/site/invite"
+	"cistern/agent/status"
+)
+
+const siteInviteHelp = `Invite prints the command with which new gateways join the site. Run it at any
+gateway of the site, or on your own machine with your operator's key:
+
+    $ sudo cistern site invite
+    $ cistern site invite --gateway 10.0.0.11 --key-file site.key
+
+The code in that command fetches the site's key, this gateway's cistern.toml and
+the files that it names, also those with passwords. So keep it secret. It works
+for any number of gateways, until it expires or this gateway restarts. After
+that it is worthless.
+
+The code ends with a hash of update.pub: root's copy on this gateway, or yours
+beside --key-file. A new gateway takes only that file, since it decides which
+packages run as root.
+`
+
+// inviteValid is the default of --valid.
+const inviteValid = time.Hour
+
+func newSiteInvite() *cobra.Command {
+	var valid time.Duration
+	var gateway gatewayFlags
+	c := &cobra.Command{
+		Use:   "invite",
+		Short: "print the command with which a new gateway joins",
+		Long:  siteInviteHelp,
+		Args:  arguments(0, 0, "no arguments"),
+		RunE: func(c *cobra.Command, _ []string) error {
+			client, err := gateway.client()
+			if err != nil {
+				return gateway.explainService(err)
+			}
+			keys, err := gateway.ownUpdateKeys()
+			if err != nil {
+				keys = nil
+				writeLine(c.ErrOrStderr(), "Warning: new gateways will get no %s: %v", update.PublicFile, err)
+			}
+			return gateway.explainService(printInvitation(c, client, valid, keys))
+		},
+	}
+	gateway.addClientFlags(c)
+	c.Flags().DurationVar(&valid, "valid", inviteValid, "the `TIME` until the code expires")
+	return c
+}
+
+// ownUpdateKeys returns the text of an update.pub that the gateway's service can't have written, or nil if there is none.
+func (f *gatewayFlags) ownUpdateKeys() ([]byte, error) {
+	path := filepath.Join(filepath.Dir(f.config), update.PublicFile)
+	switch {
+	case f.remote.gateway != "" && f.config == "":
+		path = f.remote.besideSiteKey(update.PublicFile)
+	case f.config == "":
+		return nil, nil
+	}
+	return readUpdateKeys(path)
+}
+
+// readUpdateKeys returns the text of an update.pub, or nil if it is missing. It returns owner.ErrNotRootOnly if root runs this, and
+// a service could have written the file.
+func readUpdateKeys(path string) ([]byte, error) {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if serviceOf(path) != nil || owner.FindService(path) != nil {
+		if err := owner.CheckRootOnly(path); err != nil {
+			return nil, err
+		}
+	}
+	text, err := os.ReadFile(path)
+	if err == nil {
+		_, err = update.ParsePublicKeys(path, text)
+	}
+	return text, err
+}
+
+// printInvitation opens an invitation, and prints its code with a pin of updateKeys, which may be nil.
+func printInvitation(c *cobra.Command, client *status.Client, valid time.Duration, updateKeys []byte) error {
+	invitation, err := status.Invite.Send(c.Context(), client, status.Invitation{Valid: valid})
+	if err != nil {
+		return err
+	}
+	code, err := invite.Parse(invitation.Code)
+	if err != nil {
+		return fmt.Errorf("the gateway's response: %w", err)
+	}
+	duration := strings.Replace(strings.Replace(valid.String(), "m0s", "m", 1), "h0m", "h", 1)
+	return printf(c, "On each new gateway, install the package and run:\n\n    sudo cistern site join %s\n\n"+
+		"Keep the code secret. It expires in %s, or when this gateway restarts.\n", code.Pin(updateKeys).Text(), duration)
+}

@@ -1,0 +1,147 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/status"
+)
+
+const siteRemoveHelp = `Remove takes gateways that are not coming back out of the site. The others
+replace their replicas at once. Confirmed records that no other gateway has stay
+on the flash of the removed one.
+
+    $ cistern site remove gateway-2
+
+If the site has no majority without them, it has to be recovered first. Never do
+that if they are only unreachable: there would be two sites (SITE_CONFLICT).
+
+1. Stop the remaining gateways. Run the command with --dry-run on each. Choose
+   the one with the highest term and, of those, the highest log entry.
+2. Run the command there, and nowhere else. It lists the losses, and asks.
+3. Run it without a NAME on the other remaining gateways.
+4. Start all, and run the command of step 2 again.
+
+Without a NAME the gateway on this machine leaves its site. Stop it first. At
+its next start it joins the site that it finds, also if it was removed there.
+
+    $ cistern site remove
+
+It loses no record. In the same site it continues with its replicas. In another
+site, or after its removal, its old records become orphaned logs. That site
+replicates and drains them; "cistern status" counts their backlog.
+`
+
+func newSiteRemove() *cobra.Command {
+	var r removal
+	c := withYes(&cobra.Command{
+		Use:   "remove [NAME...]",
+		Short: "take gateways out of the site, also if it has no majority",
+		Long:  siteRemoveHelp,
+		RunE: func(c *cobra.Command, args []string) error {
+			r.names = slices.Compact(slices.Sorted(slices.Values(args)))
+			return r.gateway.explainService(r.run(c))
+		},
+	})
+	r.gateway.addClientFlags(c)
+	c.Flags().BoolVar(&r.dry, "dry-run", false, "show the effect, and change nothing")
+	return c
+}
+
+// removal holds the arguments and flags of `cistern site remove`.
+type removal struct {
+	gateway gatewayFlags
+	names   []string
+	dry     bool
+}
+
+// removeCommand returns the command line that removes these gateways, for hints.
+func removeCommand(names []string) string {
+	return "`cistern site remove " + strings.Join(names, " ") + "`"
+}
+
+// removalNotice precedes the question at a running gateway.
+const removalNotice = "%s may only be restarting. A removed gateway does not come back by itself: it takes no devices, and " +
+	"records that only it has wait, until `cistern site remove` is run on it."
+
+// run asks the running gateway to remove the others. Only a stopped gateway can leave or recover its site.
+func (r *removal) run(c *cobra.Command) error {
+	if len(r.names) == 0 {
+		if r.gateway.remote != (remote{}) {
+			return usageError("name the gateway to remove", "without a NAME the command is for a stopped gateway on this machine")
+		}
+		s, err := r.stoppedMember()
+		if err != nil {
+			return err
+		}
+		return r.leaveSite(c, s)
+	}
+	client, err := r.gateway.client()
+	if err != nil {
+		return err
+	}
+	d, err := siteStatus(c.Context(), client)
+	if errors.Is(err, status.ErrNotRunning) {
+		return r.runStopped(c, err)
+	}
+	if err != nil {
+		return err
+	}
+	if err := r.check(d.Site); err != nil {
+		return err
+	}
+	writeLine(c.OutOrStdout(), removalNotice, strings.Join(r.names, " and "))
+	if r.dry {
+		return nil
+	}
+	if err := confirm(c, strings.Join(r.names, " ")); err != nil {
+		return err
+	}
+	for _, name := range r.names {
+		if err := status.RemoveMember.Send(c.Context(), client, status.MemberOrder{Name: name}); err != nil {
+			return err
+		}
+		writeLine(c.OutOrStdout(), "%s is removed; other gateways replace its replicas", name)
+	}
+	return nil
+}
+
+// check returns an error if the running site can't remove all of the gateways.
+func (r *removal) check(s *status.Site) error {
+	for _, name := range r.names {
+		m, err := findMember(s, name)
+		if err != nil {
+			return err
+		}
+		if m.State == status.MemberAlive {
+			return withHint(fmt.Errorf("%s is alive and would join again", name), "stop it first; if its card was stolen, change the site's key first, see `cistern site key --help`")
+		}
+	}
+	if reason := s.NoMajority(); reason != "" {
+		away := s.Names(func(m *status.Member) bool { return m.State != status.MemberAlive })
+		return withHint(fmt.Errorf("the site has no majority (%s)", reason), "bring gateways back. If they are gone for good: stop this gateway, and run "+
+			removeCommand(away)+" on it. If others remain, first read `cistern site remove --help`")
+	}
+	return nil
+}
+
+// runStopped changes the metadata of the stopped gateway on this machine. Without such a gateway it returns notRunning.
+func (r *removal) runStopped(c *cobra.Command, notRunning error) error {
+	s, err := r.stoppedMember()
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return notRunning
+	case err != nil:
+		return err
+	case !slices.Contains(r.names, s.config.Gateway.Name):
+		return r.recoverSite(c, s)
+	case len(r.names) > 1:
+		return usageError("run the command on a gateway that remains", "%s is this gateway", s.config.Gateway.Name)
+	}
+	return r.leaveSite(c, s)
+}

@@ -1,0 +1,17 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"cistern/agent/status"
+	"cistern/bridge/mqtt/source"
+)
+
+func TestSourceLineExplainsRejectedMessage(t *testing.T) {
+	const why = `message on topic "a/big": too large`
+	s := status.Source{Status: source.Status{Connected: true, Rejected: 1, LastRejected: why}}
+	if line := sourceLine(&s, "g"); !strings.Contains(line, why) {
+		t.Errorf("got %q, want it to contain %q", line, why)
+	}
+}

@@ -1,0 +1,307 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/fleet"
+	"cistern/agent/status"
+	"cistern/bridge/downlink"
+	"cistern/bridge/drain"
+	"cistern/gossip/base/human"
+)
+
+const statusHelp = `Status shows the state of the site, at any of its gateways. The first line is
+the verdict: the worst problem, and what it means for messages. The way of the
+messages follows, then each problem with its cure, and the gateways. The rest is
+about this gateway: its partitions, uplink, card and listeners.
+
+    $ cistern status
+    $ cistern status --of gateway-2
+
+The columns count records:
+
+    WAITING      confirmed, and to be sent to the centre
+    QUARANTINE   refused by the centre, or damaged; they are in the stream
+                 cistern.quarantine
+    DROPPED      deleted while they were waiting, to make room for newer ones
+    LOST         lost by flash while they were waiting, and not stored by
+                 another gateway; with a + there may be more
+
+OLDEST is the age of the oldest waiting record. On a site, a STATE such as
+"at gateway-2" names the leader of a partition without a replica here.
+
+BUFFER is the longest outage that a gateway's disk could buffer at the usual
+rate of records, or, while the backlog grows, the time until the disk is full.
+
+--wide adds offsets: START (log start offset), HW (high watermark, below which
+all records are confirmed), END (log end offset), and NEXT, the offset of the
+next record to send to the centre.
+
+--json prints everything for scripts. Fields may be added, but never renamed:
+
+    $ cistern status --json | jq -e .summary.well
+`
+
+func newStatus() *cobra.Command {
+	return viewCommand(&cobra.Command{
+		Use:   "status",
+		Short: "show whether all is well on the site, and what to do if not",
+		Long:  statusHelp,
+		Args:  arguments(0, 0, "no arguments"),
+	}, func(d *status.Document, v *fleet.View) (any, error) {
+		d.Summary = v.Summary
+		return statusJSON{d, v.Problems, v.Gateways}, nil
+	}, showStatus)
+}
+
+// statusJSON is the JSON of `cistern status`: the document of one gateway, with the summary, problems and gateways of its site.
+type statusJSON struct {
+	*status.Document
+	Problems []fleet.Problem `json:"problems"`
+	Gateways []fleet.Gateway `json:"gateways"`
+}
+
+// viewCommand returns c as a command that prints the view of a site, and the document of one of its gateways. The function
+// choose returns the part that is printed as JSON.
+func viewCommand(c *cobra.Command, choose func(*status.Document, *fleet.View) (any, error), show func(b *strings.Builder, p colors, d *status.Document, v *fleet.View, wide bool)) *cobra.Command {
+	var wide bool
+	wideFlag(c, &wide)
+	return readCommand(withJSON(c), func(c *cobra.Command, client *status.Client, _ []string) error {
+		d, err := client.Status(c.Context())
+		if err != nil {
+			return err
+		}
+		v := siteView(c.Context(), client, d)
+		part, err := choose(d, &v)
+		if err != nil {
+			return err
+		}
+		return printResult(c, part, func(b *strings.Builder, p colors, _ any) { show(b, p, d, &v, wide) })
+	})
+}
+
+// othersTimeout is the time limit for the status of the other gateways of a site.
+const othersTimeout = 5 * time.Second
+
+// siteView asks the other gateways of d's site for their status, through the gateway of the client.
+func siteView(ctx context.Context, client *status.Client, d *status.Document) fleet.View {
+	ctx, cancel := context.WithTimeout(ctx, othersTimeout)
+	defer cancel()
+	through := status.GatewaysFunc(func(name string) (*status.Client, error) { return client.Of(name), nil })
+	names := d.Site.Names(func(m *status.Member) bool { return !m.Self && m.State == status.MemberAlive })
+	var others []*status.Document
+	for _, r := range status.Ask(through, names, func(c *status.Client) (*status.Document, error) { return c.Status(ctx) }) {
+		if r.Err == nil && r.Answer != nil && r.Answer.Gateway.Name == r.Gateway {
+			others = append(others, r.Answer)
+		}
+	}
+	return fleet.SiteView(d, others)
+}
+
+// showStatus prints the view of a site, and the document of one of its gateways, for people.
+func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View, wide bool) {
+	showVerdict(b, p, v)
+	if len(v.Gateways) > 1 {
+		b.WriteByte('\n')
+		showGateways(b, v, wide)
+	}
+	g := d.Gateway
+	b.WriteByte('\n')
+	writeLine(b, "%s of site %s, cistern %s, up %s", p.bold(g.Name), g.Site, g.Version, human.Seconds(g.UptimeSeconds))
+	b.WriteByte('\n')
+	columns := []string{"WAITING", "SIZE", "OLDEST", "QUARANTINE", "DROPPED", "LOST", "STATE"}
+	if wide {
+		columns = slices.Insert(columns, 0, "START", "HW", "END", "NEXT")
+	}
+	showPartitions(b, d, devicePartitions(d), wide, unreportedReason, columns...)
+	b.WriteByte('\n')
+	var t pairs
+	if d.Site != nil {
+		t.add("site", quorumLine(d.Site))
+		if d.Site.Address != nil {
+			t.add("address", addressLine(d.Site.Address))
+		}
+		t.add("parked", parkedLine(d.ParkedTotal()))
+	}
+	t.add("waiting", backlogLine(d.BacklogTotal()))
+	if line := orphanedLine(d); line != "" {
+		t.add("orphaned", line)
+	}
+	t.add("uplink", uplinkLine(&d.Uplink))
+	if d.Uplink.Bottleneck != "" {
+		t.add("limit", printable(d.Uplink.Bottleneck))
+	}
+	if p := d.Uplink.Pacing; p != nil && (len(p.Schedule) > 0 || p.DailyBytes > 0) && g.TimeZone != "" {
+		t.add("time zone", printable(g.TimeZone))
+	}
+	t.add("buffer", bufferLine(&d.Storage))
+	t.add("flash", flashLine(&d.Storage))
+	if s := &d.Storage; s.PackedFiles > 0 {
+		t.add("packed", fmt.Sprintf("%s in %s; %s repacked since start", human.Bytes(s.PackedBytes), human.Plural(s.PackedFiles, "file"), human.Plural(s.RepackedSegments, "segment")))
+	}
+	t.add("budget", budgetLine(&d.Storage))
+	t.add("mqtt", mqttLine(&d.MQTT))
+	if d.Kafka != nil {
+		t.add("kafka", fmt.Sprintf("%s; %s", d.Kafka.Address, human.Plural(int64(d.Kafka.Clients), "connection")))
+	}
+	if n := d.MQTT.RefusedKept; n > 0 {
+		t.add("refused", fmt.Sprintf("%s kept: `cistern tail --stream cistern.refused --from beginning`", human.Plural(n, "message")))
+	}
+	for _, s := range d.Sources {
+		t.add("source", sourceLine(&s, d.Gateway.Name))
+	}
+	if d.Downlink != nil {
+		t.add("commands", commandsLine(d.Downlink))
+	}
+	if s := d.Settings; s != nil && s.Revision > 0 {
+		t.add("settings", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))
+	}
+	t.add("process", fmt.Sprintf("pid %d, %s of memory (%s anonymous), %.1f s of CPU",
+		d.Process.PID, human.Bytes(d.Process.RSSBytes), human.Bytes(d.Process.AnonymousBytes), d.Process.CPUSeconds))
+	t.add("data", g.Data)
+	boardLines(&t, d.Board)
+	t.write(b, p)
+}
+
+func parkedLine(p status.Parked) string {
+	if p.Records+p.Held == 0 {
+		return "none"
+	}
+	return fmt.Sprintf("%s; oldest %s", printable(p.String()), human.Seconds(p.OldestSeconds))
+}
+
+func backlogLine(b status.Backlog) string {
+	if b.Records == 0 {
+		return "none"
+	}
+	return fmt.Sprintf("%s, %s, oldest %s", human.Plural(b.Records, "record"), human.Bytes(b.Bytes), human.Seconds(b.OldestSeconds))
+}
+
+// orphanedLine returns the backlog in orphaned logs, or "" without any.
+func orphanedLine(d *status.Document) string {
+	var all []string
+	for _, s := range d.Streams {
+		if s.Origin != "" && s.Backlog.Records > 0 {
+			all = append(all, human.Plural(s.Backlog.Records, "record")+" of "+s.Origin)
+		}
+	}
+	if len(all) == 0 {
+		return ""
+	}
+	return strings.Join(all, ", ") + ", from before a change of site or an election; drained first"
+}
+
+func uplinkLine(u *drain.Uplink) string {
+	if u.State == drain.UplinkNone {
+		return "none configured"
+	}
+	line := u.State
+	if !u.Since.IsZero() {
+		line += " for " + human.Age(time.Since(u.Since))
+	}
+	line += fmt.Sprintf(", %s; %s sent, %s", strings.Join(u.Brokers, ", "), human.Plural(u.Records, "record"), human.Bytes(u.Bytes))
+	if u.Repeated > 0 {
+		line += fmt.Sprintf("; up to %s sent twice, %s out of order", human.Count(u.Repeated), human.Count(u.Reordered))
+	}
+	if u.LastError != "" && u.State != drain.UplinkDown { // if it is down, a warning has the error
+		line += "; " + printable(u.LastError)
+	}
+	return line
+}
+
+func bufferLine(s *status.Storage) string {
+	if s.BacklogBytes > s.CapacityBytes { // the capacity is a cautious estimate, and shrinks with the limit
+		return fmt.Sprintf("the backlog takes %s, all of its space; %s", human.Bytes(s.BacklogBytes), s.Forecast)
+	}
+	return fmt.Sprintf("the backlog takes %s of %s; %s", human.Bytes(s.BacklogBytes), human.Bytes(s.CapacityBytes), s.Forecast)
+}
+
+func flashLine(s *status.Storage) string {
+	return fmt.Sprintf("%s of %s used, %s free on the file system; %s written in %s since start",
+		human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes), human.Bytes(s.FreeBytes), human.Bytes(s.BytesWritten), human.Plural(s.Commits, "commit"))
+}
+
+func budgetLine(s *status.Storage) string {
+	why := ", " + printable(s.WriteBudgetWhy)
+	line := fmt.Sprintf("%s of writes a day%s", human.Bytes(s.DailyWriteBudget), why)
+	switch {
+	case s.DailyWriteBudget == 0:
+		return "no limit on writes" + why
+	case s.WaitsForBudget:
+		return line + "; confirmations wait for it"
+	case s.WriteAllowance > 0:
+		return fmt.Sprintf("%s; %s of allowance left", line, human.Bytes(s.WriteAllowance))
+	}
+	return line
+}
+
+func mqttLine(m *status.MQTT) string {
+	addresses := m.Addresses()
+	if len(addresses) == 0 {
+		return "no open listener"
+	}
+	clients := human.Plural(m.Clients, "client")
+	if m.ConnectsRefused > 0 {
+		clients += fmt.Sprintf(" (%s refused)", human.Plural(m.ConnectsRefused, "connect"))
+	}
+	return fmt.Sprintf("%s; %s; %s, %s confirmed, %s refused",
+		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Confirmed), human.Count(m.Refused))
+}
+
+func commandsLine(s *downlink.Status) string {
+	line := fmt.Sprintf("%s pending; %s delivered, %s expired, %s rejected, %s unknown",
+		human.Count(s.Pending), human.Count(s.Delivered), human.Count(s.Expired), human.Count(s.Rejected), human.Count(s.Unknown))
+	switch {
+	case s.IsReading:
+		line += "; this gateway reads them"
+	case s.Error != "":
+		line += "; " + printable(s.Error)
+	}
+	return line
+}
+
+func sourceLine(s *status.Source, gateway string) string {
+	if !s.Connected && s.Reader != "" && s.Reader != gateway {
+		return s.URL + " is read by " + s.Reader
+	}
+	state := "connected"
+	if !s.Connected {
+		state = "not connected"
+	}
+	line := fmt.Sprintf("%s %s, %s", s.URL, state, human.Plural(s.Committed, "message"))
+	if s.Reader != "" {
+		line += ", read by " + s.Reader
+	}
+	for _, n := range []struct {
+		count int64
+		text  string
+	}{
+		{s.SkippedRetained, "retained messages skipped"}, {s.Returned, "came back from the uplink"}, {s.Rejected, "rejected"},
+		{s.DroppedQoS0, "with QoS 0 dropped"}, {s.SessionsLost, "sessions lost"},
+	} {
+		if n.count > 0 {
+			line += fmt.Sprintf(", %s %s", human.Count(n.count), n.text)
+		}
+	}
+	if s.LastRejected != "" {
+		line += "; last rejected: " + printable(s.LastRejected)
+	}
+	if s.Error != "" {
+		line += "; " + printable(s.Error)
+	}
+	for _, f := range s.Subscriptions {
+		switch {
+		case f.Error != "":
+			line += "; " + printable(f.Filter+": "+f.Error)
+		case f.Granted && f.QoS == 0:
+			line += "; " + printable(f.Filter+": QoS 0, so messages are lost while the gateway is not connected")
+		}
+	}
+	return line
+}

@@ -1,0 +1,114 @@
+package cli
+
+import (
+	"bufio"
+	"cmp"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/status"
+	"cistern/bridge/mqtt/packet"
+)
+
+const tailHelp = `Tail prints the records of the running gateway as they are stored. FILTER is an
+MQTT topic filter. Without it all records are printed.
+
+    $ cistern tail 'plant/+/temp'
+    $ cistern tail 'alarm/#' --from beginning -n 10
+    $ cistern tail --from beginning --follow=false --json > all.ndjson
+    $ cistern tail --stream cistern.refused --from beginning
+
+The stream cistern.refused has the messages that this gateway had to refuse,
+each with the reason: its topic begins with $, the client has no right to
+publish there, or it is too large. The stream cistern.quarantine has the records
+that the centre has refused from this gateway, each with its partition and the
+reason.
+
+Records are printed by time, except that those of one commit are grouped by
+partition. All printed records are on flash and confirmed. On a site these are
+the records of all gateways.
+
+With --json each line is a record with stream, partition, offset, time, topic,
+key, headers and value. A value that is not text is in value_base64. A null
+value has neither field.
+`
+
+func newTail() *cobra.Command {
+	var from string
+	var asJSON bool
+	q := status.TailQuery{Filter: "#"}
+	c := gatewayCommand(&cobra.Command{
+		Use:   "tail [FILTER]",
+		Short: "print records as they are stored",
+		Long:  tailHelp,
+		Args:  arguments(0, 1, "one FILTER at most; quote it, since # begins a comment in most shells"),
+	}, func(c *cobra.Command, client *status.Client, args []string) error {
+		if len(args) > 0 {
+			q.Filter = args[0]
+		}
+		if err := checkTail(&q, from); err != nil {
+			return err
+		}
+		return runTail(c, client, q, asJSON)
+	})
+	c.Flags().StringVar(&from, "from", "end", "where to begin: beginning or `end`")
+	c.Flags().StringVar(&q.Stream, "stream", "", "print only this `STREAM`")
+	c.Flags().Int64VarP(&q.Count, "number", "n", 0, "stop after `N` records (0: never)")
+	c.Flags().BoolVar(&q.Follow, "follow", true, "wait for more records at the end")
+	takeBool(c, "json", &asJSON)
+	return c
+}
+
+func checkTail(q *status.TailQuery, from string) error {
+	q.Beginning = from == "beginning"
+	switch {
+	case !q.Beginning && from != "end":
+		return usageError("", "--from is %q; allowed are beginning, end", from)
+	case q.Count < 0:
+		return usageError("", "-n is %d; allowed are whole numbers from 0", q.Count)
+	case !packet.ValidFilter(q.Filter):
+		return usageError("+ stands for one level, # for all the rest, each alone between slashes", "%q is not a topic filter", q.Filter)
+	}
+	return nil
+}
+
+func runTail(c *cobra.Command, client *status.Client, q status.TailQuery, asJSON bool) error {
+	out := bufio.NewWriter(c.OutOrStdout())
+	show := showRecord
+	if asJSON {
+		show = func(w io.Writer, _ colors, r *status.TailRecord) error { return json.NewEncoder(w).Encode(r) }
+	}
+	p := newColors(c.OutOrStdout())
+	err := client.Tail(c.Context(), q, func(r *status.TailRecord) error {
+		if err := show(out, p, r); err != nil {
+			return err
+		}
+		return out.Flush()
+	})
+	if c.Context().Err() != nil {
+		return nil // Ctrl-C is the usual end, not an error
+	}
+	return err
+}
+
+// showRecord prints one record on one line.
+func showRecord(w io.Writer, p colors, r *status.TailRecord) error {
+	value := "(null)"
+	switch {
+	case r.Value != nil:
+		value = printable(strings.TrimRight(*r.Value, "\r\n"))
+	case r.ValueBase64 != nil:
+		value = "base64:" + base64.StdEncoding.EncodeToString(r.ValueBase64)
+	}
+	if reason := r.RefusedReason(); reason != "" {
+		value = p.yellow("refused: "+printable(reason)) + "  " + value
+	}
+	topic := cmp.Or(r.Topic, "-") // records of Kafka clients may have none
+	_, err := fmt.Fprintf(w, "%s  %s  %s\n", p.dim(r.Time.Local().Format("2006-01-02 15:04:05.000")), p.bold(printable(topic)), value)
+	return err
+}

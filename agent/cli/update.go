@@ -1,0 +1,195 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/config"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/status"
+	"cistern/gossip/base/atomicfile"
+)
+
+const updateHelp = `Update installs the Debian package in FILE on a gateway, or on all gateways of
+its site. Without FILE it shows the version, and the result of the last update.
+
+    $ cistern update keygen
+    $ cistern update cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
+    $ cistern update --json | jq .last
+
+A gateway only accepts packages that are signed with your key for updates: see
+"cistern update keygen". The signature is FILE.sig from "cistern update sign".
+Without that file, the command signs with update.key beside the site's key.
+An older version needs --downgrade, and always that key.
+
+Each gateway runs the new version on trial. The version stays when the gateway
+has passed the health check for 30 seconds: its replicas are in sync, and
+whatever flowed before flows again, from the devices to the upstream. If that
+does not happen within 5 minutes, or the power fails, the gateway goes back to
+the former version by itself. Ctrl-C does not stop a trial.
+
+A site is updated zone by zone, the gateway in --gateway last. This machine must
+reach the site ports of all. A gateway hands over the partitions that it leads,
+and is only restarted while all others are alive and every replica is in sync.
+The command waits for that: 30 seconds at first, later up to 30 minutes.
+
+The rollout stops at the first failure. Run the same command again to continue.
+It skips gateways that already run the version, that have another architecture,
+or that do not run from the package.
+`
+
+func newUpdate() *cobra.Command {
+	var f updateFlags
+	c := withJSON(&cobra.Command{
+		Use:   "update [FILE]",
+		Short: "install another version on a gateway or its whole site",
+		Long:  updateHelp,
+		Args:  arguments(0, 1, "one FILE at most"),
+		RunE:  f.run,
+	})
+	f.addClientFlags(c)
+	c.Flags().StringVar(&f.key, "update-key", "", "sign the package with this key `FILE`")
+	downgradeFlag(c, &f.downgrade)
+	c.Flags().BoolVar(&f.dry, "dry-run", false, "show the order, and change nothing")
+	c.Flags().BoolVar(&f.force, "force", false, "keep the version even if less flows than before")
+	c.Flags().BoolVar(&f.only, "only", false, "only this gateway, whatever the state of its site")
+	c.AddCommand(newUpdateKeygen(), newUpdateSign())
+	c.AddCommand(installerCommands()...)
+	return c
+}
+
+// updateFlags holds the flags of `cistern update`.
+type updateFlags struct {
+	force bool
+	gatewayFlags
+	key, downgrade string
+	dry, only      bool
+}
+
+func (f *updateFlags) run(c *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return f.explainService(f.showState(c))
+	}
+	if c.Flags().Changed("json") {
+		return usageError("`cistern update --json` shows the result afterwards", "an update prints no JSON")
+	}
+	file, err := f.read(args[0])
+	if err != nil {
+		return err
+	}
+	client, err := f.client()
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(c.OutOrStdout(), file)
+	if !f.only {
+		d, err := client.Status(c.Context())
+		if err != nil {
+			return err
+		}
+		if d.Site != nil && len(d.Site.Members) > 1 {
+			return f.updateSite(c, client, file)
+		}
+	}
+	s, err := status.GetUpdateState.Send(c.Context(), client)
+	if err != nil {
+		return err
+	}
+	up := &updater{name: printable(s.Gateway), client: client, file: file, progress: newProgress(c), dry: f.dry}
+	return up.apply(c.Context(), s)
+}
+
+// installerCommands returns the commands for the package's installer. It calls "verify" of its own version, and "ready" of the
+// version on trial. So "ready" must never change.
+func installerCommands() []*cobra.Command {
+	verify := &cobra.Command{Use: "verify FILE", Hidden: true, Args: arguments(1, 1, "one FILE"), RunE: func(c *cobra.Command, args []string) error {
+		signature, err := update.ReadSignature(args[0])
+		if err != nil {
+			return err
+		}
+		return update.System(cmp.Or(os.Getenv(update.RootEnv), "/")).Verify(c.Context(), args[0], signature)
+	}}
+	ready := gatewayCommand(&cobra.Command{Use: "ready", Hidden: true}, func(c *cobra.Command, client *status.Client, _ []string) error {
+		s, err := status.GetUpdateState.Send(c.Context(), client)
+		if err == nil && len(s.Missing) > 0 {
+			err = errors.New(strings.Join(s.Missing, "; "))
+		}
+		return err
+	})
+	return []*cobra.Command{verify, ready}
+}
+
+const updateKeygenHelp = `Keygen makes the key for updates in a folder; the default is this one.
+
+    $ cistern update keygen plant-7
+
+update.key signs packages. A package can do all that root can, so keep this file
+secret, and never on a gateway. update.pub belongs into /etc/cistern on each
+gateway, owned by root. A folder from "cistern card new" has both files, and its
+cards get update.pub.
+
+These are an SSH private key and an "allowed signers" file, which may have
+several keys: see ssh-keygen(1).
+`
+
+func newUpdateKeygen() *cobra.Command {
+	return &cobra.Command{
+		Use:   "keygen [FOLDER]",
+		Short: "make the key that signs updates",
+		Long:  updateKeygenHelp,
+		Args:  arguments(0, 1, "one FOLDER at most"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if err := update.WriteKeys(append(args, ".")[0]); err != nil {
+				return err
+			}
+			return writeLine(c.OutOrStdout(), "%s signs updates: keep it secret, and keep a copy. On each gateway, run `sudo install -m 644 %s %s/`.",
+				update.PrivateFile, update.PublicFile, config.PackageFolder)
+		},
+	}
+}
+
+const updateSignHelp = `Sign writes the signature of a package beside it, as FILE.sig. An operator who
+has both files can install the package without the key for updates.
+
+    $ cistern update sign cistern_1.3_arm64.deb --update-key plant-7/update.key
+
+This does the same, also with a passphrase or a hardware key:
+
+    $ ssh-keygen -Y sign -n cistern-update -f update.key cistern_1.3_arm64.deb
+`
+
+func newUpdateSign() *cobra.Command {
+	var key string
+	c := &cobra.Command{
+		Use:   "sign FILE",
+		Short: "sign a package for your gateways",
+		Long:  updateSignHelp,
+		Args:  arguments(1, 1, "one FILE"),
+		RunE: func(c *cobra.Command, args []string) error {
+			p, err := update.ReadPackage(args[0])
+			if err != nil {
+				return err
+			}
+			signer, err := update.ReadSigner(key)
+			if err != nil {
+				return withHint(err, "--update-key names the key; `cistern update keygen` makes one")
+			}
+			signature, err := signer.Sign(args[0], update.Namespace)
+			if err != nil {
+				return err
+			}
+			path := args[0] + update.SignatureSuffix
+			if err := atomicfile.WriteBytes(path, []byte(signature)); err != nil {
+				return err
+			}
+			return writeLine(c.OutOrStdout(), "%s signs version %s for %s", path, p.Version, p.Architecture)
+		},
+	}
+	c.Flags().StringVar(&key, "update-key", update.PrivateFile, "the key `FILE`")
+	return c
+}

@@ -1,0 +1,462 @@
+package cli
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	update "cistern/agent/rollout/upgrade"
+	updatetest "cistern/agent/rollout/upgrade/upgradetest"
+	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
+	"cistern/gossip"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/gossip/quorum"
+)
+
+// Each test has its members as NAME/ZONE. The command is connected to the one with a *.
+func TestRolloutOrder(t *testing.T) {
+	for name, test := range map[string]struct{ members, want string }{
+		"one zone":                 {"b a* c", "[b c a]"},
+		"two zones":                {"a1/x b1/y a2/x* b2/y", "[b1 b2 a1 a2]"},
+		"connected to first":       {"a1/x* b1/y a2/x b2/y c1/z", "[b1 b2 c1 a2 a1]"},
+		"some without a zone":      {"a1/x b1 a2/x b2*", "[a1 a2 b1 b2]"},
+		"connected to none":        {"c b/x a", "[b a c]"},
+		"a site of one":            {"a*", "[a]"},
+		"already in the right way": {"a b c*", "[a b c]"},
+	} {
+		var members []status.Member
+		for _, word := range strings.Fields(test.members) {
+			word, self := strings.CutSuffix(word, "*")
+			name, zone, _ := strings.Cut(word, "/")
+			members = append(members, status.Member{Name: name, Self: self, Meta: gossip.Meta{Zone: zone}})
+		}
+		var got []string
+		for _, m := range inOrder(members) {
+			got = append(got, m.Name)
+		}
+		if fmt.Sprint(got) != test.want {
+			t.Errorf("%s: got %v, want %s", name, got, test.want)
+		}
+	}
+}
+
+func TestFindBlocker(t *testing.T) {
+	for name, test := range map[string]struct {
+		change func(*status.Document)
+		want   string
+	}{
+		"healthy site":   {func(*status.Document) {}, ""},
+		"evacuated":      {func(d *status.Document) { d.Site.Members[1].Evacuated = true }, ""},
+		"alone":          {func(d *status.Document) { d.Site = nil }, "not formed"},
+		"not formed":     {func(d *status.Document) { d.Site.Formed = false }, "not formed"},
+		"no majority":    {func(d *status.Document) { d.Site.Quorum.HasQuorum = false }, "no majority"},
+		"dead":           {func(d *status.Document) { d.Site.Members[1].State = status.MemberDead }, "b is dead"},
+		"suspect":        {func(d *status.Document) { d.Site.Members[1].State = status.MemberSuspect }, "b is suspect"},
+		"left":           {func(d *status.Document) { d.Site.Members[1].State = status.MemberLeft }, "b was stopped"},
+		"not registered": {func(d *status.Document) { d.Site.Members[1].ID = 0 }, "b is not registered"},
+		"fenced":         {func(d *status.Document) { d.Site.Members[1].Fenced = true }, "b is fenced"},
+		"removed":        {func(d *status.Document) { d.Site.Members = d.Site.Members[:1] }, "b was removed"},
+		"leaderless":     {func(d *status.Document) { d.Streams[0].Partitions[0].Leader = "" }, "mqtt/4 has no leader"},
+		"behind":         {func(d *status.Document) { d.Streams[0].Partitions[0].ISR = []string{"a"} }, "mqtt/4 has 1 of 2 replicas in sync"},
+	} {
+		both := []string{"a", "b"}
+		d := &status.Document{
+			Site: &status.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}, Members: []status.Member{
+				{Name: "a", ID: 1, State: status.MemberAlive}, {Name: "b", ID: 2, State: status.MemberAlive}}},
+			Streams: []status.Stream{{Name: "mqtt", Partitions: []status.Partition{
+				{Partition: 4, Replication: status.Replication{Leader: "a", Replicas: both, ISR: both}}}}},
+		}
+		test.change(d)
+		if got := findBlocker(d, both); (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
+	}
+}
+
+func TestSiteAddress(t *testing.T) {
+	for given, want := range map[string]string{
+		"10.0.0.11": "10.0.0.11:7611", "10.0.0.11:7000": "10.0.0.11:7000", "gateway-1": "gateway-1:7611",
+		"fd00::11": "[fd00::11]:7611", "[fd00::11]": "[fd00::11]:7611", "[fd00::11]:7000": "[fd00::11]:7000",
+	} {
+		if got, err := siteAddress(given); err != nil || got != want {
+			t.Errorf("%s: got %s, %v, want %s", given, got, err, want)
+		}
+	}
+	for _, bad := range []string{":7611", "a:", "http://a", "a b", "a:1/x"} {
+		if got, err := siteAddress(bad); err == nil {
+			t.Errorf("%q: got %s, want an error", bad, got)
+		}
+	}
+}
+
+// fakeSite is a site of gateways that only have status servers. All of them return the same status.
+type fakeSite struct {
+	mu        sync.Mutex
+	doc       *status.Document
+	packages  []*fakePackage  // by gateway
+	listeners []*pipeListener // by gateway
+	isolated  string          // the gateway that can't end an evacuation, since it can't reach the others
+}
+
+// fakePackage is the package of one gateway. Every update is good at once.
+type fakePackage struct {
+	mu        sync.Mutex
+	state     status.UpdateState
+	onReceive func() // called after a package was received; may be nil
+	onInstall func() // called before the installation; may be nil
+}
+
+// State carries out status.GetUpdateState.
+func (f *fakePackage) State(context.Context) (*status.UpdateState, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return new(f.state), nil
+}
+
+func (f *fakePackage) Receive(_ context.Context, file io.Reader, _ string) error {
+	_, err := io.Copy(io.Discard, file)
+	if f.onReceive != nil {
+		f.onReceive()
+	}
+	return err
+}
+
+// Install carries out status.InstallUpdate.
+func (f *fakePackage) Install(_ context.Context, o status.InstallOrder) error {
+	if f.onInstall != nil {
+		f.onInstall()
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.state.Version, f.state.Last = o.Version, update.Attempt{ID: "1", Version: o.Version, Result: update.Good}
+	return nil
+}
+
+func (f *fakePackage) version() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.state.Version
+}
+
+// pipeListener is a listener for connections in memory. Package synctest can't advance its clock
+// while a goroutine waits for a real connection.
+type pipeListener struct {
+	conns  chan net.Conn
+	closed context.Context
+	close  context.CancelFunc
+}
+
+func newPipeListener() *pipeListener {
+	closed, end := context.WithCancel(context.Background())
+	return &pipeListener{make(chan net.Conn), closed, end}
+}
+
+func (l *pipeListener) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	client, server := net.Pipe()
+	select {
+	case l.conns <- server:
+		return client, nil
+	case <-l.closed.Done():
+		return nil, net.ErrClosed
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (l *pipeListener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.conns:
+		return c, nil
+	case <-l.closed.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+func admitAll(tls.ConnectionState) (operator.PublicKey, error) { return operator.PublicKey{}, nil }
+
+func (l *pipeListener) Close() error { l.close(); return nil }
+
+func (l *pipeListener) Addr() net.Addr { return &net.UnixAddr{} }
+
+// fakeGateway is one gateway of a fakeSite.
+type fakeGateway struct {
+	*fakeSite
+	name string
+}
+
+// Evacuate carries out status.Evacuate.
+func (g fakeGateway) Evacuate(ctx context.Context, o status.MemberOrder) error {
+	if g.name == g.isolated && !o.On {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	return g.fakeSite.Evacuate(ctx, o.Name, o.On)
+}
+
+// Status implements status.Gatherer.
+func (s *fakeSite) Status() *status.Document {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	d, site := *s.doc, *s.doc.Site
+	site.Members = slices.Clone(site.Members)
+	d.Site = &site
+	d.Streams = slices.Clone(d.Streams)
+	for i := range d.Streams {
+		d.Streams[i].Partitions = slices.Clone(d.Streams[i].Partitions)
+	}
+	return &d
+}
+
+// Devices implements status.Gatherer.
+func (s *fakeSite) Devices(string) *status.DeviceList { return new(status.DeviceList) }
+
+// Tail implements status.Gatherer.
+func (s *fakeSite) Tail(context.Context, status.TailQuery, func(*status.TailRecord) error) error {
+	return nil
+}
+
+// Evacuate moves the leaderships of a gateway to other replicas that are in sync.
+func (s *fakeSite) Evacuate(_ context.Context, name string, on bool) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	m := s.doc.Site.Member(name)
+	m.Evacuated, m.Leads = on, 0
+	for i := range s.doc.Streams[0].Partitions {
+		p := &s.doc.Streams[0].Partitions[i]
+		for _, n := range p.ISR {
+			if other := s.doc.Site.Member(n); on && p.Leader == name && !other.Evacuated {
+				p.Leader = n
+			}
+		}
+		if p.Leader == name {
+			m.Leads++
+		}
+	}
+	return nil
+}
+
+func (s *fakeSite) change(f func(d *status.Document)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f(s.doc)
+}
+
+// newRollout returns a site and a rollout for it. The gateways are a, b and so on. Each leads one
+// partition, of which the next gateway has a replica.
+func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *rollout) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "good.deb")
+	updatetest.WritePackage(t, path, "1.1", "arm64")
+	await.NoError(t, os.WriteFile(path+update.SignatureSuffix, nil, 0o600))
+	file, err := new(updateFlags).read(path)
+	await.NoError(t, err)
+	site := &fakeSite{doc: &status.Document{Site: &status.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}}, Streams: []status.Stream{{Name: "mqtt"}}}}
+	r := &rollout{file: file, progress: &progress{out: out, meter: io.Discard}}
+	name := func(n int) string { return string(rune('a' + n%gateways)) }
+	for n := range gateways {
+		both := slices.Compact([]string{name(n), name(n + 1)})
+		site.doc.Site.Members = append(site.doc.Site.Members, status.Member{Name: name(n), ID: metadata.NodeID(n + 1), State: status.MemberAlive, Leads: 1})
+		site.doc.Streams[0].Partitions = append(site.doc.Streams[0].Partitions,
+			status.Partition{Partition: int32(n), Replication: status.Replication{Leader: name(n), Replicas: both, ISR: both}})
+		installed := &fakePackage{state: status.UpdateState{Package: update.Package{Version: "1.0", Architecture: "arm64"}}}
+		l := newPipeListener()
+		server := &status.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpdate: installed.Receive}
+		status.Evacuate.Handle(server, fakeGateway{site, name(n)}.Evacuate)
+		status.GetUpdateState.Handle(server, installed.State)
+		status.InstallUpdate.Handle(server, installed.Install)
+		serve(t, server)
+		site.packages, site.listeners = append(site.packages, installed), append(site.listeners, l)
+		r.targets = append(r.targets, &target{name: name(n), client: status.NewRemoteClient(name(n), l.dial)})
+	}
+	return site, r
+}
+
+// lineWriter calls a function for each line that the rollout prints.
+type lineWriter func(line string)
+
+func (w lineWriter) Write(b []byte) (int, error) {
+	w(strings.TrimSuffix(string(b), "\n"))
+	return len(b), nil
+}
+
+// plan plans the rollout again. The command is connected to the last gateway.
+func plan(t *testing.T, site *fakeSite, r *rollout, waitMax time.Duration) error {
+	t.Helper()
+	site.change(func(d *status.Document) {
+		for i := range d.Site.Members {
+			d.Site.Members[i].Address, d.Site.Members[i].Self = fmt.Sprint(i), i == len(d.Site.Members)-1
+		}
+	})
+	last := site.listeners[len(site.listeners)-1]
+	return r.plan(t.Context(), status.NewRemoteClient("last", last.dial), func(ctx context.Context, address, protocol string) (net.Conn, error) {
+		i, err := strconv.Atoi(address)
+		if err != nil {
+			return nil, err
+		}
+		return site.listeners[i].dial(ctx, address, protocol)
+	}, waitMax)
+}
+
+// A plan waits for blockers that may end by themselves, and prints them once. It does not wait for a
+// gateway that is dead or was stopped.
+func TestPlanWaitsForTemporaryBlockers(t *testing.T) {
+	suspect := func(d *status.Document) { d.Site.Member("a").State = status.MemberSuspect }
+	behind := func(d *status.Document) { d.Streams[0].Partitions[1].ISR = []string{"b"} }
+	for name, test := range map[string]struct {
+		change  func(d *status.Document)
+		waitMax time.Duration
+		ends    bool // the blocker ends as soon as it is printed
+		lines   int  // that are printed
+		want    string
+	}{
+		"no blocker":        {func(*status.Document) {}, time.Hour, false, 0, ""},
+		"suspect":           {suspect, time.Hour, true, 1, ""},
+		"replica is behind": {behind, time.Hour, true, 1, ""},
+		"stays behind":      {behind, 2*pollInterval - pollInterval/2, false, 1, "mqtt/1 has 1 of 2 replicas in sync"},
+		"dead":              {func(d *status.Document) { d.Site.Member("a").State = status.MemberDead }, time.Hour, false, 0, "a is dead"},
+		"stopped":           {func(d *status.Document) { d.Site.Member("a").State = status.MemberLeft }, time.Hour, false, 0, "a was stopped"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var site *fakeSite
+				lines := 0
+				site, r := newRollout(t, 3, lineWriter(func(line string) {
+					lines++
+					if !strings.HasPrefix(line, "waiting up to ") {
+						t.Errorf("printed %q, want only a line that it waits", line)
+					}
+					if test.ends {
+						site.change(func(d *status.Document) {
+							d.Site.Member("a").State, d.Streams[0].Partitions[1].ISR = status.MemberAlive, d.Streams[0].Partitions[1].Replicas
+						})
+					}
+				}))
+				site.change(test.change)
+				err := plan(t, site, r, test.waitMax)
+				if err != nil || r.blocker != test.want || lines != test.lines {
+					t.Errorf("got %v, blocker %q, %d lines; want blocker %q, %d lines", err, r.blocker, lines, test.want, test.lines)
+				}
+				if len(r.targets) != 3 || r.targets[2].name != "c" {
+					t.Errorf("got %d targets, want a, b and c", len(r.targets))
+				}
+			})
+		})
+	}
+}
+
+// Gateway c dies while the package is sent to a. The rollout waits for c before it restarts a.
+func TestRolloutWaitsForDeadGatewayBeforeRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var site *fakeSite
+		waited := false
+		site, r := newRollout(t, 3, lineWriter(func(line string) {
+			if line != "waiting: c is dead" {
+				return
+			}
+			waited = true
+			if v := site.packages[0].version(); v != "1.0" {
+				t.Errorf("a was restarted while c was dead: got version %s, want 1.0", v)
+			}
+			site.change(func(d *status.Document) { d.Site.Member("c").State = status.MemberAlive })
+		}))
+		site.packages[0].onReceive = func() {
+			site.change(func(d *status.Document) { d.Site.Member("c").State = status.MemberDead })
+		}
+		await.NoError(t, r.run(t.Context()))
+		if !waited {
+			t.Error("the rollout did not wait for c")
+		}
+		site.change(func(d *status.Document) {
+			for _, m := range d.Site.Members {
+				if m.Evacuated {
+					t.Errorf("%s is still evacuated", m.Name)
+				}
+			}
+		})
+	})
+}
+
+// Another command evacuates gateway b while the package is sent to a.
+func TestRolloutWaitsForOtherEvacuation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var site *fakeSite
+		waited := false
+		site, r := newRollout(t, 3, lineWriter(func(line string) {
+			if strings.HasPrefix(line, "waiting: b ") {
+				waited = true
+				site.change(func(d *status.Document) { d.Site.Member("b").Evacuated = false })
+			}
+		}))
+		site.packages[0].onReceive = func() {
+			site.change(func(d *status.Document) { d.Site.Member("b").Evacuated = true })
+		}
+		await.NoError(t, r.run(t.Context()))
+		if !waited {
+			t.Error("the rollout did not wait for b")
+		}
+	})
+}
+
+// The rollout is interrupted while a restarts, and gateway c can't reach the others. The evacuation of
+// a is then ended through gateway b.
+func TestInterruptedRolloutEndsEvacuation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, r := newRollout(t, 3, io.Discard)
+		ctx, cancel := context.WithCancel(t.Context())
+		site.isolated = "c"
+		site.packages[0].onInstall = cancel
+		err := r.run(ctx)
+		if err == nil || strings.Contains(err.Error(), "still evacuated") {
+			t.Errorf("got %v, want only the interruption", err)
+		}
+		if site.Status().Site.Member("a").Evacuated {
+			t.Error("a is still evacuated")
+		}
+	})
+}
+
+// Gateway a has the only replica of a partition, which therefore can't move. The update does not wait
+// for it.
+func TestRolloutWithSingleReplica(t *testing.T) {
+	for _, gateways := range []int{1, 2} {
+		t.Run(fmt.Sprint(gateways), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				site, r := newRollout(t, gateways, io.Discard)
+				site.change(func(d *status.Document) {
+					p := &d.Streams[0].Partitions[0]
+					p.Replicas, p.ISR = []string{"a"}, []string{"a"}
+				})
+				await.NoError(t, r.run(t.Context()))
+				for i, installed := range site.packages {
+					if v := installed.version(); v != "1.1" {
+						t.Errorf("gateway %d runs %s, want 1.1", i, v)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestRolloutOfAnotherArchitectureFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, r := newRollout(t, 2, io.Discard)
+		r.file.Architecture = "armhf"
+		if err := errors.Join(plan(t, site, r, 0), r.run(t.Context())); err == nil || !strings.Contains(err.Error(), "no gateway") {
+			t.Errorf("got %v, want that no gateway can install it", err)
+		}
+	})
+}

@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/status"
+)
+
+// showState is `cistern update` without a package.
+func (f *updateFlags) showState(c *cobra.Command) error {
+	if f.key+f.downgrade != "" || f.dry || f.only {
+		return usageError("name the package", "--update-key, --downgrade, --dry-run and --only need a FILE")
+	}
+	client, err := f.client()
+	if err != nil {
+		return err
+	}
+	s, err := status.GetUpdateState.Send(c.Context(), client)
+	if err != nil {
+		return err
+	}
+	return printResult(c, s, showUpdateState)
+}
+
+func showUpdateState(b *strings.Builder, p colors, s *status.UpdateState) {
+	last := "none"
+	switch u := s.Last; u.Result {
+	case "":
+	case update.Trying:
+		last = "version " + u.Version + ": on trial; " + trialLine(s)
+	default:
+		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
+	}
+	var t pairs
+	fmt.Fprintf(b, "%s has version %s for %s\n", printable(s.Gateway), printable(s.Version), printable(s.Architecture))
+	t.add("update", printable(last))
+	t.write(b, p)
+}
+
+func trialLine(s *status.UpdateState) string {
+	if len(s.Missing) > 0 {
+		return "waiting for: " + printable(strings.Join(s.Missing, "; "))
+	}
+	return "all conditions are met"
+}

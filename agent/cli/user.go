@@ -1,0 +1,263 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	owner "cistern/agent/host/privdrop"
+	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/users"
+)
+
+const userHelp = `User lists who can log in with MQTT or Kafka. Only the names go to stdout, one
+per line. It also names the listeners that take certificates, or clients without
+a user.
+
+    $ cistern user
+    $ cistern user add press-7
+    $ cistern user remove press-7
+    $ cistern user import /etc/mosquitto/passwd
+
+These commands change the user store of a running gateway, standalone or not.
+All gateways of a site share it, and one that is off gets the changes when it
+starts. If the site has operators, changes need your operator's key: see
+"cistern operator". Passwords are stored as hashes.
+
+With --file, the commands only read or write a password file, like
+mosquitto_passwd. Use that for the web UI's login, or for a gateway that does
+not run yet: it imports the file that password_file in [mqtt] names.
+
+    $ cistern user add press-7 --file users
+`
+
+func newUser() *cobra.Command {
+	var flags userFlags
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "user",
+		Short: "list, add and remove the users that devices log in with",
+		Long:  userHelp,
+		Args:  subcommands,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if flags.file != "" {
+				f, err := openPasswordFile(flags.file)
+				if err != nil {
+					return err
+				}
+				return errors.Join(printNames(c, f.Names(), asJSON), f.Problem())
+			}
+			store, err := flags.open(c.Context(), false)
+			if err != nil {
+				return err
+			}
+			return store.print(c, asJSON)
+		},
+	}
+	flags.add(c)
+	takeBool(c, "json", &asJSON)
+	c.AddCommand(newUserAdd(), newUserRemove(), newUserImport(), newUserSign())
+	return c
+}
+
+func printNames(c *cobra.Command, names []string, asJSON bool) error {
+	if asJSON {
+		return writeJSON(c.OutOrStdout(), append([]string{}, names...))
+	}
+	var b strings.Builder
+	for _, name := range names {
+		fmt.Fprintln(&b, printable(name))
+	}
+	return printf(c, "%s", &b)
+}
+
+// userFlags name a gateway, or a password file.
+type userFlags struct {
+	gatewayFlags
+	file string
+}
+
+func (f *userFlags) add(c *cobra.Command) {
+	c.Flags().StringVar(&f.file, "file", "", "a password `FILE`, instead of the gateway's users")
+	f.addClientFlags(c)
+	c.PreRunE = func(c *cobra.Command, _ []string) error {
+		for _, name := range []string{"gateway", "config", "data"} {
+			if f.file != "" && c.Flags().Changed(name) {
+				return usageError("remove --file to change the gateway's users", "--file and --%s exclude each other", name)
+			}
+		}
+		if f.file == "" {
+			return nil
+		}
+		return owner.FindService(f.file).Enter() // the file may be that user's link
+	}
+}
+
+// open reads the users of the gateway.
+func (f *userFlags) open(ctx context.Context, withHashes bool) (*userStore, error) {
+	client, err := f.client()
+	if err != nil {
+		return nil, f.explainService(err)
+	}
+	s, err := openUserStore(ctx, client, &f.remote, withHashes)
+	if explained := f.explainService(err); explained != err || !errors.Is(err, status.ErrNotRunning) {
+		return s, explained
+	}
+	return nil, &exitError{err, "the users are stored in the gateway: start it with `cistern run`, or name a running one with --config or --gateway. " +
+		"To write a password file instead, add --file users", exitNotRunning}
+}
+
+// userStore is the user store of a running gateway.
+type userStore struct {
+	*users.List
+	client *status.Client
+	remote *remote
+	readAt time.Time
+}
+
+// openUserStore reads the users of a gateway. Reading their hashes is an export, which needs an operator's key on a remote gateway.
+func openUserStore(ctx context.Context, client *status.Client, r *remote, withHashes bool) (s *userStore, err error) {
+	s = &userStore{client: client, remote: r, readAt: time.Now()}
+	if withHashes {
+		s.List, err = status.ExportUsers.Send(ctx, client, struct{}{})
+	} else {
+		s.List, err = status.GetUsers.Send(ctx, client)
+	}
+	if err == nil && s.List == nil {
+		err = errors.New("the gateway has returned no users")
+	}
+	return s, err
+}
+
+// print prints the names of the users to stdout, and all else to stderr. So scripts get one name per line.
+func (s *userStore) print(c *cobra.Command, asJSON bool) error {
+	var names, ignored []string
+	for _, e := range s.Users {
+		switch {
+		case e.IsRemoved:
+		case e.IsIgnored:
+			ignored = append(ignored, printable(e.Name))
+		default:
+			names = append(names, e.Name)
+		}
+	}
+	if err := printNames(c, names, asJSON); err != nil || asJSON {
+		return err
+	}
+	notes := c.ErrOrStderr()
+	if len(names) == 0 {
+		writeLine(notes, "There are no users yet: `cistern user add NAME` adds one.")
+	}
+	if len(ignored) > 0 {
+		writeLine(notes, "These users can't log in, because no operator has signed them: %s.", strings.Join(ignored, ", "))
+	}
+	logins, err := status.GetLogins.Send(c.Context(), s.client, status.UserQuery{})
+	if err != nil || logins == nil {
+		return err
+	}
+	if at := logins.Certificate; len(at) > 0 {
+		writeLine(notes, "Clients with a certificate of the listener's ca_file can log in at %s.", strings.Join(at, ", "))
+	}
+	if at := logins.Anonymous; len(at) > 0 {
+		writeLine(notes, "Clients without a user can connect at %s.", strings.Join(at, ", "))
+	}
+	return nil
+}
+
+// signingKey returns the operator's key if the site needs signatures, and otherwise nil.
+func (s *userStore) signingKey() (*operator.Key, error) {
+	if !s.NeedsSignature {
+		return nil, nil
+	}
+	return s.operatorKey()
+}
+
+// operatorKey returns the operator's key, which has to exist.
+func (s *userStore) operatorKey() (*operator.Key, error) {
+	k, err := s.remote.operator.load()
+	if err == nil && k == nil {
+		hint := operator.WhereIsKey
+		if s.remote.gateway == "" {
+			hint = "run this command on the machine with your operator's key, with --gateway HOST --key-file site.key"
+		}
+		err = withHint(errors.New("the users of this site need the signature of an operator"), hint)
+	}
+	return k, err
+}
+
+// put gives users new hashes, or users.Removed. It signs them with k unless that is nil.
+func (s *userStore) put(ctx context.Context, hashes map[string]string, k *operator.Key) error {
+	changes, err := s.changes(hashes, k)
+	if err != nil { // a revision is in the future, which is fine if this operator has signed it
+		if s, err = openUserStore(ctx, s.client, s.remote, true); err != nil {
+			return err
+		}
+		if changes, err = s.changes(hashes, k); err != nil {
+			return err
+		}
+	}
+	done := 0
+	for part := range slices.Chunk(changes, status.MaxUserChanges) {
+		if err := status.PutUsers.Send(ctx, s.client, part); err != nil {
+			if done > 0 {
+				return withHint(err, fmt.Sprintf("%d of %d users were changed: run the command again", done, len(changes)))
+			}
+			return err
+		}
+		done += len(part)
+	}
+	return nil
+}
+
+func (s *userStore) changes(hashes map[string]string, k *operator.Key) (all []users.Change, err error) {
+	for _, name := range slices.Sorted(maps.Keys(hashes)) {
+		c, err := s.Change(name, hashes[name], k, s.readAt)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, c)
+	}
+	return all, nil
+}
+
+// noteFile prints a note if a user that was just changed is in the gateway's password file.
+func (s *userStore) noteFile(w io.Writer, name string) {
+	if s.Find(name).IsInFile {
+		writeLine(w, "The line for %s in the gateway's password_file has no effect any more. Delete it, so that it can't come back with a new site.", name)
+	}
+}
+
+// openPasswordFile reads a password file, which has to exist.
+func openPasswordFile(file string) (*users.File, error) {
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
+		return nil, withHint(err, "`cistern user add NAME --file "+file+"` creates it")
+	}
+	return users.Open(file)
+}
+
+// checkPasswordFile returns an error if the directory of a password file is missing, or if the file holds something else.
+func checkPasswordFile(file string) error {
+	dir := filepath.Dir(file)
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		return withHint(err, "create the folder first: mkdir "+dir)
+	}
+	f, err := users.Open(file)
+	if err != nil {
+		return err
+	}
+	if problem := f.Problem(); problem != nil && len(f.Names()) == 0 {
+		return withHint(fmt.Errorf("%s is not a password file: %w", file, problem), "name a new file, or one that `cistern user` or mosquitto_passwd has written")
+	}
+	return nil
+}

@@ -1,0 +1,199 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"cistern/agent/status"
+	"cistern/bridge/auth/users"
+)
+
+const userAddHelp = `Add creates a user, or changes the password of an existing one. It asks for the
+password twice, or reads it from the first line of stdin if that is not a
+terminal. Connections with the former password end within seconds. Then it
+prints the topics that the user may use under the gateway's access rules.
+
+--generate makes a random password and prints it once, alone on stdout. Devices
+log in faster with it: it can't be guessed, so its hash need not be slow.
+
+    $ cistern user add press-7
+    $ cistern user add press-7 --generate
+    $ cistern user add press-7 < secret
+`
+
+func newUserAdd() *cobra.Command {
+	var flags userFlags
+	var generate bool
+	c := &cobra.Command{
+		Use:   "add NAME",
+		Short: "create a user, or change a password",
+		Long:  userAddHelp,
+		Args:  arguments(1, 1, "one NAME"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if err := users.ValidateName(args[0]); err != nil {
+				return usageError("", "%w", err)
+			}
+			if flags.file != "" {
+				return addToFile(c, flags.file, args[0], generate)
+			}
+			return addToStore(c, &flags, args[0], generate)
+		},
+	}
+	flags.add(c)
+	c.Flags().BoolVar(&generate, "generate", false, "make a random password and print it")
+	return c
+}
+
+func addToFile(c *cobra.Command, file, name string, generate bool) error {
+	if err := checkPasswordFile(file); err != nil {
+		return err
+	}
+	notes, err := setPassword(c, generate, func(hash string) error {
+		return users.Edit(file, func(f *users.File) error { return f.SetHash(name, hash) })
+	})
+	if err != nil {
+		return err
+	}
+	return writeLine(notes, "%s is in %s, and can log in where password_file names this file.", name, file)
+}
+
+func addToStore(c *cobra.Command, flags *userFlags, name string, generate bool) error {
+	store, err := flags.open(c.Context(), false)
+	if err != nil {
+		return err
+	}
+	k, err := store.signingKey()
+	if err != nil {
+		return err
+	}
+	notes, err := setPassword(c, generate, func(hash string) error { return store.put(c.Context(), map[string]string{name: hash}, k) })
+	if err != nil {
+		return err
+	}
+	writeLine(notes, "%s can connect with this password", name)
+	store.noteFile(notes, name)
+	logins, err := status.GetLogins.Send(c.Context(), store.client, status.UserQuery{User: name})
+	if err != nil || logins == nil {
+		return writeLine(notes, "Its topics depend on acl_file in [mqtt] of the gateway.")
+	}
+	showRules(notes, name, logins)
+	if !logins.OnNetwork {
+		writeLine(notes, "No listener takes passwords from the network yet. Add one with `cistern config edit`:")
+		fmt.Fprint(notes, "  [[mqtt.listener]]\n  address = \":1883\"\n")
+	}
+	return nil
+}
+
+// setPassword calls store with the hash of a new password. It prints a generated password alone on stdout, and returns the writer
+// for all further output.
+func setPassword(c *cobra.Command, generate bool, store func(hash string) error) (notes io.Writer, err error) {
+	password, err := newPassword(c, generate)
+	if err != nil {
+		return nil, err
+	}
+	hash, err := users.Hash(password, generate)
+	if err != nil {
+		return nil, err
+	}
+	if err := store(hash); err != nil || !generate {
+		return c.OutOrStdout(), err
+	}
+	return c.ErrOrStderr(), printf(c, "%s\n", password)
+}
+
+// showRules prints the access rules of a user, and how to add one if it has none of its own.
+func showRules(w io.Writer, name string, in *status.Logins) {
+	if in.ACLFile == "" {
+		writeLine(w, "It may use all topics: the gateway has no acl_file.")
+		return
+	}
+	rules, edit := in.ACLFile, in.ACLFile
+	if in.IsSiteACL {
+		rules, edit = "the site config", "your copy of the rules, and send it with `cistern config set mqtt.acl_file=FILE`"
+	}
+	if len(in.Rules) > 0 {
+		writeLine(w, "It may use these topics, by the rules in %s:", rules)
+		fmt.Fprintf(w, "  %s\n", strings.Join(in.Rules, "\n  "))
+	}
+	if !in.HasOwnRules {
+		problem := "It has no rules of its own. For more topics, add a rule to"
+		if len(in.Rules) == 0 {
+			problem = "It may use no topic: add a rule to"
+		}
+		writeLine(w, "%s %s. For example:", problem, edit)
+		fmt.Fprintf(w, "  user %s\n  topic readwrite plant/#\n", name)
+	}
+	if in.ACLProblem != "" {
+		writeLine(w, "Warning: %s", in.ACLProblem)
+	}
+}
+
+// passwordLineMax is the longest line with a password, in bytes.
+const passwordLineMax = 1024
+
+// newPassword returns a password: a random one, one that is typed twice on a terminal, or the first
+// line of stdin.
+func newPassword(c *cobra.Command, generate bool) (string, error) {
+	if generate {
+		return strings.ToLower(rand.Text()), nil
+	}
+	if f, ok := c.InOrStdin().(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		return askPassword(c.Context(), f, c.ErrOrStderr())
+	}
+	return readPassword(bufio.NewReader(io.LimitReader(c.InOrStdin(), passwordLineMax)))
+}
+
+var errEmptyPassword = usageError("type one, write it to stdin, or add --generate", "the password is empty")
+
+func readPassword(r *bufio.Reader) (string, error) {
+	line, err := r.ReadString('\n')
+	if err != nil && !errors.Is(err, io.EOF) {
+		return "", err
+	}
+	line = strings.TrimRight(line, "\r\n")
+	if line == "" {
+		return "", errEmptyPassword
+	}
+	return line, nil
+}
+
+// askPassword asks for a password twice, to catch typing errors.
+func askPassword(ctx context.Context, terminal *os.File, w io.Writer) (string, error) {
+	fd := int(terminal.Fd())
+	before, err := term.GetState(fd)
+	if err != nil {
+		return "", err
+	}
+	// A read from a terminal can't be cancelled, so Ctrl-C ends the program here. The terminal has to
+	// show typed characters again before that.
+	defer context.AfterFunc(ctx, func() {
+		_ = term.Restore(fd, before)
+		os.Exit(exitFailed)
+	})()
+	var answers [2]string
+	for i, question := range []string{"Password: ", "Again: "} {
+		fmt.Fprint(w, question)
+		typed, err := term.ReadPassword(fd)
+		fmt.Fprintln(w)
+		if err != nil {
+			return "", err
+		}
+		if len(typed) == 0 {
+			return "", errEmptyPassword
+		}
+		answers[i] = string(typed)
+	}
+	if answers[0] != answers[1] {
+		return "", usageError("", "the two passwords differ; nothing was changed")
+	}
+	return answers[0], nil
+}

@@ -1,0 +1,57 @@
+package cli
+
+import (
+	"github.com/spf13/cobra"
+
+	"cistern/bridge/auth/users"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/textfile"
+)
+
+const userImportHelp = `Import adds the users of a password file, like "user add" for each of them.
+Existing users get the password in the file, and all others stay. The files of
+all versions of Mosquitto work. If a line is invalid, nothing is changed.
+
+    $ cistern user import /etc/mosquitto/passwd
+`
+
+func newUserImport() *cobra.Command {
+	var flags userFlags
+	c := &cobra.Command{
+		Use:   "import FILE",
+		Short: "add the users of a password file",
+		Long:  userImportHelp,
+		Args:  arguments(1, 1, "one FILE"),
+		RunE: func(c *cobra.Command, args []string) error {
+			text, err := textfile.Read(args[0], users.MaxFileBytes)
+			if err != nil {
+				return err
+			}
+			f := users.Parse(args[0], text)
+			if err := f.Problem(); err != nil {
+				return usageError("correct or delete the line; nothing was changed", "%w", err)
+			}
+			hashes := map[string]string{}
+			for _, name := range f.Names() {
+				hashes[name] = f.Get(name)
+			}
+			if len(hashes) == 0 {
+				return usageError("name a file with lines like name:$7$...", "%s has no users", args[0])
+			}
+			store, err := flags.open(c.Context(), false)
+			if err != nil {
+				return err
+			}
+			k, err := store.signingKey()
+			if err != nil {
+				return err
+			}
+			if err := store.put(c.Context(), hashes, k); err != nil {
+				return err
+			}
+			return printf(c, "%s imported\n", human.Plural(len(hashes), "user"))
+		},
+	}
+	flags.addClientFlags(c)
+	return c
+}

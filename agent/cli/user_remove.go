@@ -1,0 +1,59 @@
+package cli
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"cistern/bridge/auth/users"
+)
+
+const userRemoveHelp = `Remove deletes a user. Its open connections end within seconds, and its wills
+are not published. A certificate with its name is refused, until the user is
+added again.
+
+    $ cistern user remove press-7
+`
+
+func newUserRemove() *cobra.Command {
+	var flags userFlags
+	c := &cobra.Command{
+		Use:   "remove NAME",
+		Short: "delete a user",
+		Long:  userRemoveHelp,
+		Args:  arguments(1, 1, "one NAME"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if err := removeUser(c, &flags, args[0]); err != nil {
+				return err
+			}
+			return printf(c, "%s is removed\n", args[0])
+		},
+	}
+	flags.add(c)
+	return c
+}
+
+func removeUser(c *cobra.Command, flags *userFlags, name string) error {
+	if flags.file != "" {
+		if _, err := openPasswordFile(flags.file); err != nil {
+			return err // users.Edit would create an empty file
+		}
+		return users.Edit(flags.file, func(f *users.File) error { return f.Remove(name) })
+	}
+	store, err := flags.open(c.Context(), false)
+	if err != nil {
+		return err
+	}
+	if e := store.Find(name); e.Name == "" || e.IsRemoved && !e.IsIgnored {
+		return withHint(fmt.Errorf("%w: %q", users.ErrNoUser, name), "`cistern user` lists them")
+	}
+	k, err := store.signingKey()
+	if err != nil {
+		return err
+	}
+	if err := store.put(c.Context(), map[string]string{name: users.Removed}, k); err != nil {
+		return err
+	}
+	store.noteFile(c.ErrOrStderr(), name)
+	return nil
+}

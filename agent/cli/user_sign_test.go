@@ -1,0 +1,102 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"math"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/config"
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/users"
+	"cistern/gossip/base/await"
+)
+
+// falseGateway returns invented users and settings, and keeps the users that an operator signs.
+type falseGateway struct {
+	users []users.Entry
+	got   map[string]string
+}
+
+func (g *falseGateway) Users(context.Context) (*users.List, error) {
+	sorted := slices.SortedFunc(slices.Values(g.users), func(a, b users.Entry) int { return strings.Compare(a.Name, b.Name) })
+	return &users.List{Site: "plant-7", NeedsSignature: true, Users: sorted}, nil
+}
+
+func (g *falseGateway) PutUsers(_ context.Context, changes status.UserChanges) error {
+	for _, c := range changes {
+		g.got[c.Name] = c.Value
+	}
+	return nil
+}
+
+func (*falseGateway) Settings(context.Context) (*settings.Site, error) {
+	return &settings.Site{Proposed: &settings.Document{Revision: math.MaxInt64 - 1}}, nil
+}
+
+// TestSignForFalseGateway: an operator signs only users that he has confirmed or named, and none that have his signature
+// already. He signs no revision that ends all further changes.
+func TestSignForFalseGateway(t *testing.T) {
+	dir := newScript(t).dir
+	anna, err := operator.Generate("anna")
+	await.NoError(t, err)
+	ben, err := operator.Generate("ben")
+	await.NoError(t, err)
+	keyFile, socket := filepath.Join(dir, "anna.key"), filepath.Join(dir, "cistern.sock")
+	await.NoError(t, anna.Save(keyFile))
+	user := func(k *operator.Key, name, hash string, revision uint64) users.Entry {
+		row := operator.Row{Table: users.Table, Site: "plant-7", Key: name, Value: []byte(hash), Revision: revision}
+		return users.Entry{Name: name, Hash: hash, Row: string(k.Seal(row)), Revision: revision}
+	}
+	gateway := &falseGateway{}
+	server := &status.Server{Socket: socket, Gatherer: &fakeAgent{doc: &status.Document{}}}
+	status.GetUsers.Handle(server, gateway.Users)
+	status.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*users.List, error) { return gateway.Users(ctx) })
+	status.PutUsers.Handle(server, gateway.PutUsers)
+	status.GetSettings.Handle(server, gateway.Settings)
+	server.Layers = func() config.Layers { return config.Layers{} }
+	serve(t, server)
+
+	own, other := user(anna, "press-1", "old", 1), user(ben, "press-2", "x", 7)
+	added := users.Entry{Name: "thief\x1b[2K", Hash: "hash"}
+	ignored := users.Entry{Name: "press-9", Hash: "hash", IsIgnored: true}
+	imported := users.Entry{Name: "press-5", Hash: "hash", FollowsFile: true}
+	last := user(ben, "press-3", "x", math.MaxUint64-1)
+	for name, test := range map[string]struct {
+		args, answer string
+		users        []users.Entry
+		want         []string // names that are signed
+		stderr       string
+	}{
+		"own signature":    {"user sign", "", []users.Entry{own}, nil, ""},
+		"not confirmed":    {"user sign", "\n", []users.Entry{own, other, added}, nil, "    press-2\n    thief\\x1b[2K, without any signature\n"},
+		"confirmed":        {"user sign", "sign\n", []users.Entry{own, other, ignored, imported}, []string{"press-2"}, "    press-2\n"},
+		"for scripts":      {"user sign --yes", "", []users.Entry{other}, []string{"press-2"}, "    press-2\n"},
+		"named":            {"user sign press-9", "", []users.Entry{own, other, ignored}, []string{"press-9"}, ""},
+		"missing":          {"user sign press-8", "", []users.Entry{own, other}, nil, `there is no user "press-8"`},
+		"highest revision": {"user sign --yes", "", []users.Entry{last}, nil, "revision 18446744073709551614, which is in the future"},
+		"removal":          {"user remove press-3", "", []users.Entry{last}, nil, "in the future"},
+		"settings":         {"config set log.level=warn", "", nil, nil, "revision 9223372036854775807, which is in the future"},
+	} {
+		gateway.users, gateway.got = test.users, map[string]string{}
+		var out, stderr bytes.Buffer
+		args := append(strings.Fields(test.args), "--data", dir, "--operator-key", keyFile)
+		execute(await.Context(t), args, stdio{strings.NewReader(test.answer), &out, &stderr})
+		var signed []string
+		for name, value := range gateway.got {
+			signed = append(signed, name)
+			if age := time.Since(time.Unix(int64(operator.Revision([]byte(value))), 0)); age < 0 || age > time.Hour {
+				t.Errorf("%s: the revision is %s old, want the present time", name, age)
+			}
+		}
+		if !slices.Equal(signed, test.want) || !strings.Contains(stderr.String(), test.stderr) || test.stderr == "" && stderr.Len() > 0 {
+			t.Errorf("%s: signed %q, want %q; stderr %q, want %q", name, signed, test.want, stderr.String(), test.stderr)
+		}
+	}
+}

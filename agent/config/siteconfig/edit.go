@@ -1,0 +1,415 @@
+package siteconfig
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelletier/go-toml/v2"
+
+	"cistern/agent/config"
+	"cistern/gossip/base/textfile"
+)
+
+// Editor takes an operator's changes. [Draft] implements it, and has the documentation.
+type Editor interface {
+	Set(path, value string) error
+	Unset(path string) error
+	Replace(file, text string) error
+}
+
+// Draft is a document while an operator changes it.
+type Draft struct {
+	values map[string]any
+	files  map[string]File
+}
+
+// ErrNotSet is the error of Unset for a key that the settings don't have.
+var ErrNotSet = errors.New("is not in the site config")
+
+func newDraft() *Draft { return &Draft{values: map[string]any{}, files: map[string]File{}} }
+
+// Edit returns a draft with the text and files of a document.
+func Edit(d *Document) (*Draft, error) {
+	draft := newDraft()
+	maps.Copy(draft.files, d.Files)
+	return draft, toml.Unmarshal([]byte(d.Text), &draft.values)
+}
+
+// Replace replaces all values by those of a TOML text. Its options may name files in the directory of that file, or else files that
+// the draft has. The error is config.Errors.
+func (d *Draft) Replace(file, text string) error {
+	values, err := config.ParseValues(file, []byte(text))
+	if err != nil {
+		return err
+	}
+	return d.replace(values, &fileSource{file: file, text: text, dir: filepath.Dir(file)})
+}
+
+func (d *Draft) replace(values map[string]any, from *fileSource) error {
+	next := &Draft{values, map[string]File{}}
+	from.known = d.files
+	if err := next.addFiles("", values, from); err != nil {
+		return err
+	}
+	*d = *next
+	return nil
+}
+
+// Set sets a key, such as mqtt.keep_alive_max or stream.NAME.commit_window. A value that is not valid TOML is a string. If the
+// key names a file, Set reads it.
+func (d *Draft) Set(path, value string) error {
+	step, err := newStep(path, value)
+	if err != nil {
+		return err
+	}
+	return d.apply(step)
+}
+
+// Step is a call of Set or Unset. Its effect must be the same in all versions: gateways check a Derivation by repeating it.
+type Step struct {
+	Path  string `json:"path"`
+	Value string `json:"value,omitempty"` // with File: its name
+	File  *File  `json:"file,omitempty"`
+	Unset bool   `json:"unset,omitempty"`
+}
+
+// newStep returns the step for Set. It reads the file that the value names.
+func newStep(path, value string) (Step, error) {
+	key := path[strings.LastIndex(path, ".")+1:]
+	name, _ := parseValue(value).(string)
+	if name == "" || !config.IsFileKey(key) {
+		return Step{Path: path, Value: value}, nil
+	}
+	content, err := textfile.Read(name, plainBytesMax)
+	if err != nil {
+		return Step{}, fmt.Errorf("%s: %w", path, err)
+	}
+	return Step{Path: path, Value: portableName(name), File: new(NewFile(content))}, nil
+}
+
+func (d *Draft) apply(s Step) error {
+	if s.Unset {
+		return d.Unset(s.Path)
+	}
+	table, key, err := d.find(s.Path, true)
+	if err != nil {
+		return err
+	}
+	if s.File == nil {
+		table[key] = parseValue(s.Value)
+		return nil
+	}
+	delete(table, key)
+	d.dropUnused() // so that the new file can have the name of the old one
+	table[key] = d.nameFile(s.Value, *s.File)
+	return nil
+}
+
+// Unset removes a key, a table, or a stream. The gateways' own files then have the value again.
+func (d *Draft) Unset(path string) error {
+	wasIgnored := d.stopIgnoring(path)
+	if err := d.unset(path); !wasIgnored || !errors.Is(err, ErrNotSet) {
+		return err
+	}
+	return nil
+}
+
+// stopIgnoring removes an option, or a table with its options, from config.IgnoreLocalKey. It reports whether one was there.
+func (d *Draft) stopIgnoring(path string) bool {
+	list, _ := d.values[config.IgnoreLocalKey].([]any)
+	rest := slices.DeleteFunc(slices.Clone(list), func(v any) bool { return strings.HasPrefix(fmt.Sprint(v, "."), path+".") })
+	if len(rest) == len(list) {
+		return false
+	}
+	if d.values[config.IgnoreLocalKey] = rest; len(rest) == 0 {
+		delete(d.values, config.IgnoreLocalKey)
+	}
+	return true
+}
+
+func (d *Draft) unset(path string) error {
+	if name, isStream := strings.CutPrefix(path, "stream."); isStream {
+		list, _ := d.values["stream"].([]any)
+		if i := config.StreamIndex(list, name); i >= 0 {
+			d.values["stream"] = slices.Delete(list, i, i+1)
+			d.removeEmpty(d.values)
+			return nil
+		}
+	}
+	table, key, err := d.find(path, false)
+	if err != nil {
+		return err
+	}
+	if _, isSet := table[key]; !isSet {
+		return fmt.Errorf("%s %w", path, ErrNotSet)
+	}
+	delete(table, key)
+	d.removeEmpty(d.values)
+	return nil
+}
+
+// removeEmpty removes tables without keys.
+func (d *Draft) removeEmpty(table map[string]any) {
+	for key, v := range table {
+		if inner, ok := v.(map[string]any); ok {
+			d.removeEmpty(inner)
+			if len(inner) == 0 && key != "tls" { // that table turns TLS on
+				delete(table, key)
+			}
+		}
+		if list, ok := v.([]any); ok && len(list) == 0 && key == "stream" {
+			delete(table, key)
+		}
+	}
+}
+
+// find returns the table that has a key, and the last part of the key's path. It makes missing tables if create is set.
+func (d *Draft) find(path string, create bool) (table map[string]any, key string, err error) {
+	parts := strings.Split(path, ".")
+	last := len(parts) - 1
+	if slices.Contains(parts, "") {
+		return nil, "", fmt.Errorf("%q is not a key; keys look like mqtt.keep_alive_max", path)
+	}
+	if parts[0] == "stream" && last > 0 {
+		if last == 1 {
+			return nil, "", fmt.Errorf("%s %w", path, ErrNotSet)
+		}
+		return d.findStream(strings.Join(parts[1:last], "."), create), parts[last], nil
+	}
+	table = d.values
+	for _, part := range parts[:last] {
+		next, isTable := table[part].(map[string]any)
+		if table[part] != nil && !isTable {
+			return nil, "", fmt.Errorf("%s: %s is not a table: change it with `cistern config edit`", path, part)
+		}
+		if next == nil {
+			next = map[string]any{}
+			if create {
+				table[part] = next
+			}
+		}
+		table = next
+	}
+	return table, parts[last], nil
+}
+
+// findStream returns the table of a stream. It adds a missing one if create is set.
+func (d *Draft) findStream(name string, create bool) map[string]any {
+	list, _ := d.values["stream"].([]any)
+	if i := config.StreamIndex(list, name); i >= 0 {
+		return list[i].(map[string]any)
+	}
+	table := map[string]any{"name": name}
+	if create {
+		d.values["stream"] = append(list, table)
+	}
+	return table
+}
+
+// parseValue returns the value of a TOML expression, or the text itself, as for 64KiB or 1h. Shells remove the quotes of
+// ["a:9092", "b:9092"], so [a:9092, b:9092] is the same list.
+func parseValue(text string) any {
+	var parsed struct{ V any }
+	if toml.Unmarshal([]byte("V = "+text), &parsed) != nil {
+		if !strings.HasPrefix(text, "[") || !strings.HasSuffix(text, "]") {
+			return text
+		}
+		var list []any
+		for part := range strings.SplitSeq(text[1:len(text)-1], ",") {
+			list = append(list, strings.TrimSpace(part))
+		}
+		return list
+	}
+	switch parsed.V.(type) {
+	case nil, time.Time, toml.LocalDate, toml.LocalTime, toml.LocalDateTime: // no key has such a value
+		return text
+	}
+	return parsed.V
+}
+
+// fileSource finds the files that the options of a text name.
+type fileSource struct {
+	file, text string // for the places of errors
+	dir        string // in which relative paths start; "" if they are not allowed
+
+	known  map[string]File // of the site config, by name
+	local  []string        // paths that the gateway's local config names
+	isEdit bool            // a path in local means the gateway's file, even if this machine has one
+
+	read func(path string) (File, error) // nil for files on this machine
+}
+
+// addFiles adds the files that the options in v name, and replaces their paths by names. v is at path in the text.
+func (d *Draft) addFiles(path string, v any, from *fileSource) error {
+	for _, k := range fileKeys(path, v) {
+		name, err := d.addFile(k.path, from)
+		if err != nil {
+			errs := config.Errors{{File: config.SiteConfigName, Key: k.option, Problem: err.Error()}}
+			config.Layers{}.Locate(errs, from.file, []byte(from.text))
+			return errs
+		}
+		k.table[k.key] = name
+	}
+	return nil
+}
+
+// addFile adds the file at a path, and returns the value that names it in the document.
+func (d *Draft) addFile(path string, from *fileSource) (string, error) {
+	if from.read != nil {
+		f, err := from.read(path)
+		return d.nameFile(portableName(path), f), err
+	}
+	name, isOfSite := strings.CutPrefix(path, config.SiteFilePrefix)
+	known, isKnown := from.known[name]
+	isLocal := slices.Contains(from.local, path)
+	switch {
+	case isOfSite && isKnown:
+		return d.nameFile(name, known), nil
+	case isOfSite:
+		return "", fmt.Errorf("the site config has no file %q; write the path of a file on this machine", name)
+	case strings.HasPrefix(path, config.LocalFilePrefix):
+		return path, nil
+	case isLocal && from.isEdit:
+		return config.LocalFilePrefix + path, nil
+	case !filepath.IsAbs(path) && from.dir == "":
+		return "", fmt.Errorf("the gateway has no file %q; write the full path of a file on this machine", path)
+	}
+	full := path
+	if !filepath.IsAbs(path) {
+		full = filepath.Join(from.dir, path)
+	}
+	content, err := textfile.Read(full, plainBytesMax)
+	switch isMissing := errors.Is(err, os.ErrNotExist); {
+	case isMissing && isKnown:
+		return d.nameFile(name, known), nil
+	case isMissing && isLocal:
+		return config.LocalFilePrefix + path, nil
+	case err != nil:
+		return "", err
+	}
+	return d.nameFile(portableName(path), NewFile(content)), nil
+}
+
+// portableName returns the base of a path, changed to match validFileName.
+func portableName(path string) string {
+	name := strings.TrimLeft(notInFileName.ReplaceAllString(filepath.Base(path), "_"), ".-")
+	if name = name[:min(len(name), 90)]; name == "" || name == textFile {
+		return "file-" + name
+	}
+	return name
+}
+
+var notInFileName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
+
+// nameFile adds a file, and returns its name: base, with a number if another file has that name.
+func (d *Draft) nameFile(base string, f File) string {
+	for n, name := 2, base; ; n, name = n+1, fmt.Sprintf("%d-%s", n, base) {
+		if has, isTaken := d.files[name]; !isTaken || has.SHA256 == f.SHA256 {
+			d.files[name] = f
+			return name
+		}
+	}
+}
+
+// dropUnused removes the files that no key names.
+func (d *Draft) dropUnused() {
+	used := fileKeys("", d.values)
+	maps.DeleteFunc(d.files, func(name string, _ File) bool {
+		return !slices.ContainsFunc(used, func(k fileKey) bool { return k.path == name })
+	})
+}
+
+// Document returns the draft as the next revision of a site's settings. It has only the files that are in use.
+func (d *Draft) Document(site string, revision int64, trial time.Duration) (*Document, error) {
+	text, err := toml.Marshal(d.values)
+	d.dropUnused()
+	return &Document{Site: site, Revision: revision, Trial: trial, Text: string(text), Files: d.files}, err
+}
+
+// fileKey is an option that names a file.
+type fileKey struct {
+	table     map[string]any
+	key, path string
+	option    string // such as mqtt.listener[0].cert_file
+}
+
+// fileKeys returns the options that name a file, in a value at any depth. at is the path of that value.
+func fileKeys(at string, v any) (all []fileKey) {
+	switch v := v.(type) {
+	case []any:
+		for i, entry := range v {
+			all = append(all, fileKeys(fmt.Sprintf("%s[%d]", at, i), entry)...)
+		}
+	case map[string]any:
+		for _, key := range slices.Sorted(maps.Keys(v)) {
+			option := join(at, key)
+			if path, _ := v[key].(string); path != "" && config.IsFileKey(key) {
+				all = append(all, fileKey{v, key, path, option})
+			}
+			all = append(all, fileKeys(option, v[key])...)
+		}
+	}
+	return all
+}
+
+func join(table, key string) string { return strings.TrimPrefix(table+"."+key, ".") }
+
+// Streams returns the keys that the document sets, for each of its streams. The document may be nil.
+func (d *Document) Streams() map[string]map[string]any {
+	all := map[string]map[string]any{}
+	if d == nil {
+		return all
+	}
+	var values struct{ Stream []map[string]any }
+	_ = toml.Unmarshal([]byte(d.Text), &values) // errors are found by Folder.Check
+	for _, s := range values.Stream {
+		name, _ := s["name"].(string)
+		all[name] = s
+	}
+	return all
+}
+
+// ChangedOptions returns the names of the options that differ between two documents, sorted. A list of tables counts as one option,
+// except for streams. Either document may be nil.
+func ChangedOptions(a, b *Document) (names []string) {
+	before, after := a.options(), b.options()
+	for _, name := range slices.Concat(slices.Collect(maps.Keys(before)), slices.Collect(maps.Keys(after))) {
+		if !reflect.DeepEqual(before[name], after[name]) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// options returns the values of a document by their paths, with checksums in place of the names of files.
+func (d *Document) options() map[string]any {
+	if d == nil {
+		return nil
+	}
+	values, _ := config.ParseValues("", []byte(d.Text)) // the check of the document reports errors
+	for _, k := range fileKeys("", values) {
+		k.table[k.key] = k.path + d.Files[k.path].SHA256
+	}
+	all := config.Flatten("", values)
+	delete(all, "stream")
+	ignored, _ := values[config.IgnoreLocalKey].([]any)
+	delete(all, config.IgnoreLocalKey)
+	for _, name := range ignored {
+		if _, isSet := all[fmt.Sprint(name)]; !isSet {
+			all[fmt.Sprint(name)] = config.IgnoreLocalKey
+		}
+	}
+	for name, stream := range d.Streams() {
+		maps.Copy(all, config.Flatten("stream."+name, stream))
+	}
+	return all
+}

@@ -1,0 +1,296 @@
+package siteconfig
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+
+	"cistern/agent/config"
+	"cistern/gossip/base/textfile"
+)
+
+// Editable returns the effective configuration of a gateway as a text for Draft.Edit. Options that the site config can't change
+// are comments.
+func Editable(l config.Layers) string {
+	return format(l.Options(false), func(o config.Option) string {
+		if o.Scope != config.SiteWide && !o.IsDefault() {
+			return "only in " + o.Origin
+		}
+		return o.Origin
+	})
+}
+
+// format returns options as TOML with their environment variables. Defaults, and options that the site config can't have, are
+// comments. note is as for config.Format.
+func format(options []config.Option, note func(config.Option) string) string {
+	return config.Format(asWritten(options), note, func(o config.Option) bool { return o.Scope != config.SiteWide || o.IsDefault() })
+}
+
+// asWritten puts the environment variables back into the values of options.
+func asWritten(options []config.Option) []config.Option {
+	for i, o := range options {
+		if o.Written != nil {
+			options[i].Value = o.Written
+		}
+	}
+	return options
+}
+
+// Edit makes the changes that lead from Editable(l) to text, which is in file. So the site config only gets the options that were
+// changed, and all others keep following the local config of each gateway. A changed list of tables replaces the whole list. The
+// error is config.Errors.
+func (d *Draft) Edit(l config.Layers, file, text string) error {
+	from := &fileSource{file: file, text: text, known: maps.Clone(d.files), local: localFiles(l), isEdit: true}
+	after, err := config.ParseValues(file, []byte(text))
+	if err != nil {
+		return err
+	}
+	before, err := config.ParseValues(config.SiteConfigName, []byte(Editable(l)))
+	if err != nil {
+		return err
+	}
+	return d.change(l, before, after, from)
+}
+
+// Apply is Replace for the site config of the gateway with the layers l. It also takes the output of `cistern config show`: it
+// leaves out the options that can only be in the local config, if they have the value that they have there.
+func (d *Draft) Apply(l config.Layers, file, text string) error {
+	values, err := config.ParseValues(file, []byte(text))
+	if err != nil {
+		return err
+	}
+	given := &Draft{values: values}
+	for _, o := range l.Options(true) {
+		if table, key, err := given.find(o.Path, false); o.Scope != config.SiteWide && err == nil && reflect.DeepEqual(table[key], o.Value) {
+			delete(table, key)
+		}
+	}
+	given.removeEmpty(values)
+	return d.replace(values, &fileSource{file: file, text: text, dir: filepath.Dir(file), local: localFiles(l)})
+}
+
+// localFiles returns the paths of the gateway's own files, as they are written.
+func localFiles(l config.Layers) (paths []string) {
+	withoutSite := l
+	withoutSite.Site = ""
+	for _, o := range asWritten(slices.Concat(l.Options(false), withoutSite.Options(false))) {
+		if path, _ := o.Value.(string); config.IsFileKey(o.Path) && !strings.HasPrefix(path, config.SiteFilePrefix) {
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}
+
+// change changes the draft so that the effective configuration goes from before to after.
+func (d *Draft) change(l config.Layers, before, after map[string]any, from *fileSource) error {
+	c := &changer{Draft: d, from: from, local: newDraft()}
+	for _, t := range l.Local {
+		values, _ := config.ParseValues(t.Name, []byte(t.Text)) // the gateway runs with it
+		mergeInto(c.local.values, values)
+	}
+	if err := c.streams(before["stream"], after["stream"]); err != nil {
+		return err
+	}
+	delete(before, "stream")
+	delete(after, "stream")
+	return c.table("", before, after)
+}
+
+func mergeInto(table, other map[string]any) {
+	for key, v := range other {
+		inner, isTable := v.(map[string]any)
+		if has, ok := table[key].(map[string]any); ok && isTable {
+			mergeInto(has, inner)
+		} else {
+			table[key] = v
+		}
+	}
+}
+
+// changer makes the changes of Draft.change.
+type changer struct {
+	*Draft
+	local *Draft // the values of the local config
+	from  *fileSource
+}
+
+// table makes the changes of a table. path is as for Set.
+func (c *changer) table(path string, before, after map[string]any) error {
+	for _, key := range slices.Sorted(maps.Keys(before)) {
+		if _, isKept := after[key]; !isKept {
+			c.remove(join(path, key), before[key])
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(after)) {
+		p, v := join(path, key), after[key]
+		if reflect.DeepEqual(before[key], v) {
+			continue
+		}
+		was, wasTable := before[key].(map[string]any)
+		var err error
+		if table, isTable := v.(map[string]any); isTable && (wasTable || len(table) > 0) {
+			err = c.table(p, was, table)
+		} else {
+			err = c.set(p, v)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *changer) set(path string, v any) error {
+	table, key, err := c.find(path, true)
+	if err != nil {
+		return c.errorAt(path, "", err.Error())
+	}
+	option := map[string]any{key: v}
+	if err := c.addFiles(strings.TrimSuffix(strings.TrimSuffix(path, key), "."), option, c.from); err != nil {
+		return err
+	}
+	table[key] = option[key]
+	return nil
+}
+
+// remove gives an option, or all options of a table, their defaults. was is its value.
+func (c *changer) remove(path string, was any) {
+	if inner, isTable := was.(map[string]any); isTable && !strings.HasSuffix(path, ".tls") {
+		_ = c.table(path, inner, nil) // only setting can fail
+		return
+	}
+	if table, key, err := c.find(path, false); err == nil {
+		delete(table, key)
+		c.removeEmpty(c.values)
+	}
+	ignored, _ := c.values[config.IgnoreLocalKey].([]any)
+	if table, key, err := c.local.find(path, false); err == nil && table[key] != nil && !slices.Contains(ignored, any(path)) {
+		c.values[config.IgnoreLocalKey] = append(ignored, path)
+	}
+}
+
+// streams makes the changes of [[stream]]. Unlike other lists, streams are changed one option at a time.
+func (c *changer) streams(before, after any) error {
+	was, _ := before.([]any)
+	list, isList := after.([]any)
+	if after != nil && !isList {
+		return c.errorAt("stream", "begin each stream with [[stream]]", "must be a list of tables")
+	}
+	for i, entry := range list {
+		stream, _ := entry.(map[string]any)
+		name, _ := stream["name"].(string)
+		if config.StreamIndex(list, name) != i {
+			return c.errorAt(fmt.Sprintf("stream[%d]", i), `give it a name of its own, such as name = "alarms"`, "has no name, or that of a stream above")
+		}
+		var old map[string]any
+		if j := config.StreamIndex(was, name); j >= 0 {
+			old = was[j].(map[string]any)
+		}
+		if err := c.table("stream."+name, old, stream); err != nil {
+			return err
+		}
+	}
+	local, _ := c.local.values["stream"].([]any)
+	for _, entry := range was {
+		stream := entry.(map[string]any)
+		name, _ := stream["name"].(string)
+		switch {
+		case config.StreamIndex(list, name) >= 0:
+		case config.StreamIndex(local, name) < 0:
+			_ = c.unset("stream." + name) // it can only be in the draft
+		case c.from.isEdit:
+			return c.errorAt("", "put it back; without a route it gets no more records", fmt.Sprintf("the stream %q is missing, but streams can't be deleted or renamed", name))
+		}
+	}
+	return nil
+}
+
+func (c *changer) errorAt(path, hint, problem string) error {
+	errs := config.Errors{{File: config.SiteConfigName, Key: path, Problem: problem, Hint: hint}}
+	config.Layers{}.Locate(errs, c.from.file, []byte(c.from.text))
+	if errs[0].Line == 0 {
+		errs[0].File = cmp.Or(c.from.file, errs[0].File)
+	}
+	return errs
+}
+
+// Snapshot is the part of a gateway's effective configuration that applies to its whole site, with the files that it names.
+type Snapshot struct {
+	Text  string            `json:"text"` // TOML; each path is SnapshotDir and a name in Files
+	Files map[string][]byte `json:"files"`
+}
+
+// SnapshotDir begins the paths in a Snapshot.
+const SnapshotDir = "files/"
+
+// maxSnapshotFileBytes is the largest size of a file in a Snapshot. An ACL may have as much.
+const maxSnapshotFileBytes = 4 << 20
+
+// NewSnapshot reads the files of a gateway with this data directory. It leaves out the overlay, which is for this gateway alone,
+// and the content of the password file: its users are in the user store.
+func NewSnapshot(l config.Layers, data string) (*Snapshot, error) {
+	dir := "."
+	if l.Local = l.Local[:min(1, len(l.Local))]; len(l.Local) > 0 {
+		dir = filepath.Dir(l.Local[0].Name)
+	}
+	files := newDraft()
+	options := slices.DeleteFunc(l.Options(false), func(o config.Option) bool { return o.Value != nil && o.Scope != config.SiteWide })
+	for i, o := range options {
+		path, _ := o.Value.(string)
+		if !config.IsFileKey(o.Path) || path == "" {
+			continue
+		}
+		if name, isOfSite := strings.CutPrefix(path, config.SiteFilePrefix); isOfSite {
+			path = filepath.Join(data, filesDir, name)
+		} else if !filepath.IsAbs(path) {
+			path = filepath.Join(dir, path)
+		}
+		content, err := textfile.Read(path, maxSnapshotFileBytes)
+		if o.Path == "mqtt.password_file" { // the option itself makes clients on loopback addresses log in
+			path, content, err = "no-users", []byte("# The users are in the user store: see `cistern user`.\n"), nil
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", o.Path, err)
+		}
+		options[i].Value, options[i].Written = SnapshotDir+files.nameFile(portableName(path), NewFile(content)), nil
+	}
+	s := &Snapshot{Text: format(options, nil), Files: map[string][]byte{}}
+	for name, f := range files.files {
+		s.Files[name] = f.Content
+	}
+	return s, nil
+}
+
+// Restore makes the changes that lead from the snapshot current, which is that of the gateway with the layers l, to want. As with
+// Edit, the site config only gets the options that differ. file names want.Text in errors, which are config.Errors.
+func (d *Draft) Restore(l config.Layers, current, want *Snapshot, file string) error {
+	before, err := current.values(config.SiteConfigName)
+	if err != nil {
+		return err
+	}
+	after, err := want.values(file)
+	if err != nil {
+		return err
+	}
+	return d.change(l, before, after, &fileSource{file: file, text: want.Text, read: func(path string) (File, error) {
+		content, ok := want.Files[filepath.Base(path)]
+		if !ok {
+			return File{}, fmt.Errorf("the backup has no file %q", SnapshotDir+filepath.Base(path))
+		}
+		return NewFile(content), nil
+	}})
+}
+
+// values parses the text. Each path begins with the checksum of its file, so that equal values mean equal files.
+func (s *Snapshot) values(file string) (map[string]any, error) {
+	values, err := config.ParseValues(file, []byte(s.Text))
+	for _, k := range fileKeys("", values) {
+		name := filepath.Base(k.path)
+		k.table[k.key] = checksum(s.Files[name]) + "/" + name
+	}
+	return values, err
+}

@@ -1,0 +1,238 @@
+package siteconfig
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"cistern/agent/config"
+	"cistern/gossip/base/await"
+)
+
+const localConfig = `[gateway]
+name = "g1"
+[mqtt]
+acl_file = "acl"
+keep_alive_max = "${KEEP_ALIVE}"
+[[mqtt.listener]]
+address = ":8883"
+cert_file = "gw.pem"
+key_file = "gw.pem"
+[[mqtt.route]]
+filter = "plant/#"
+stream = "readings"
+[[stream]]
+name = "readings"
+retention = "3d"
+[uplink.kafka]
+brokers = ["kafka:9092"]
+[uplink.kafka.tls]
+[uplink.kafka.sasl]
+mechanism = "PLAIN"
+user = "u"
+password_file = "gw.pem"
+`
+
+// gateway is the local config and the data directory of a gateway.
+type gateway struct {
+	t        *testing.T
+	sources  config.Sources
+	document *Document
+}
+
+func newGateway(t *testing.T, text string) *gateway {
+	t.Setenv("KEEP_ALIVE", "1h")
+	dir := t.TempDir()
+	for name, content := range map[string]string{"cistern.toml": text, "acl": "topic #", "gw.pem": "key"} {
+		await.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600))
+	}
+	return &gateway{t, config.Sources{File: filepath.Join(dir, "cistern.toml"), Data: filepath.Join(dir, "data")}, new(Document)}
+}
+
+func (g *gateway) effective() config.Config {
+	g.t.Helper()
+	c, err := g.sources.Effective()
+	await.NoError(g.t, err)
+	return c
+}
+
+func (g *gateway) layers() config.Layers {
+	c := g.effective()
+	return c.Layers()
+}
+
+// change makes a change of the site config, and commits it.
+func (g *gateway) change(do func(d *Draft, l config.Layers) error) error {
+	d, err := Edit(g.document)
+	await.NoError(g.t, err)
+	if err := do(d, g.layers()); err != nil {
+		return err
+	}
+	g.document = document(g.t, d, 1)
+	return g.document.write(filepath.Join(g.sources.Data, filesDir), "")
+}
+
+// edit replaces texts in the editor. The pairs are as for strings.NewReplacer; "END" stands for the end.
+func (g *gateway) edit(pairs ...string) error {
+	return g.change(func(d *Draft, l config.Layers) error {
+		return d.Edit(l, "edited", strings.TrimSuffix(strings.NewReplacer(pairs...).Replace(Editable(l)+"END"), "END"))
+	})
+}
+
+func (g *gateway) shown() string { return config.Format(g.layers().Options(false), nil, nil) }
+
+// An edit changes what was edited and nothing else, and the site config has no more than that.
+func TestEdit(t *testing.T) {
+	for name, test := range map[string]struct {
+		pairs      []string
+		site       string // the site config, without quotes and line breaks
+		has, lacks string // in the effective configuration
+	}{
+		"nothing":    {nil, "", `keep_alive_max = "1h"`, "site:"},
+		"one option": {[]string{`"3d"`, `"4d"`}, "[[stream]] name = readings retention = 4d", `"4d"`, `"3d"`},
+		"a route more": {[]string{"END", "[[mqtt.route]]\nfilter = 'debug/#'\n"},
+			"[mqtt] [[mqtt.route]] filter = plant/# stream = readings [[mqtt.route]] filter = debug/#", `"plant/#"`, "site:"},
+		"a listener more": {[]string{"END", "[[mqtt.listener]]\naddress = ':1883'\n"},
+			"[mqtt] [[mqtt.listener]] address = :8883 cert_file = local:gw.pem key_file = local:gw.pem [[mqtt.listener]] address = :1883", `cert_file = "gw.pem"`, "local:"},
+		"an option less":             {[]string{"acl_file =", "# "}, "ignore_local = [mqtt.acl_file]", "keep_alive_max", "acl_file"},
+		"an option of a stream less": {[]string{"retention =", "# "}, "ignore_local = [stream.readings.retention]", "readings", "retention"},
+		"no routes":                  {[]string{"[[mqtt.route]]", "", `filter = "plant`, "# ", `stream = "readings"`, ""}, "ignore_local = [mqtt.route]", `filter = "#"`, "plant"},
+		"no TLS":                     {[]string{"[uplink.kafka.tls]", ""}, "ignore_local = [uplink.kafka.tls]", "sasl", "tls"},
+		"no SASL": {[]string{"[uplink.kafka.sasl]", "", "mechanism =", "#", "user =", "#", "password_file =", "#"},
+			"ignore_local = [uplink.kafka.sasl.mechanism, uplink.kafka.sasl.password_file, uplink.kafka.sasl.user]", "tls", "sasl"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newGateway(t, localConfig)
+			await.NoError(t, g.edit(test.pairs...))
+			for range 2 { // a second edit without changes keeps it
+				if got := strings.Join(strings.Fields(strings.ReplaceAll(g.document.Text, "'", "")), " "); got != test.site {
+					t.Errorf("got the site config %s\nwant %s", got, test.site)
+				}
+				if shown := g.shown(); !strings.Contains(shown, test.has) || strings.Contains(shown, test.lacks) {
+					t.Errorf("got\n%s\nwant it with %s and without %s", shown, test.has, test.lacks)
+				}
+				await.NoError(t, g.edit())
+			}
+		})
+	}
+}
+
+func TestUnsetUndoesRemoval(t *testing.T) {
+	g := newGateway(t, localConfig)
+	before := g.shown()
+	await.NoError(t, g.edit("acl_file =", "# "))
+	await.NoError(t, g.change(func(d *Draft, _ config.Layers) error { return d.Unset("mqtt.acl_file") }))
+	if got := g.shown(); got != before || g.document.Text != "" {
+		t.Errorf("got\n%s\nwant\n%s", got, before)
+	}
+}
+
+func TestErrorsOfEdit(t *testing.T) {
+	for want, pairs := range map[string][]string{
+		"edited:5:": {`acl_file = "acl"`, `acl_file = acl`},
+		"edited:5:1: mqtt.acl_file: the gateway has no file \"other\"": {`"acl"`, `"other"`},
+		"edited:5:1: mqtt.acl_file: open /nowhere":                     {`"acl"`, `"/nowhere"`},
+		`edited: the stream "readings" is missing`:                     {`name = "readings"`, `name = "values"`},
+		"has no name, or that of a stream above":                       {"END", "[[stream]]\nname = 'readings'\n"},
+	} {
+		g := newGateway(t, "[gateway]\nname = 'g'\n[mqtt]\nacl_file = 'acl'\n")
+		if strings.Contains(want, "stream") {
+			g = newGateway(t, localConfig)
+		}
+		want = strings.Replace(want, ":5:", fmt.Sprintf(":%d:", 1+strings.Count(strings.Split(Editable(g.layers()), "acl_file")[0], "\n")), 1)
+		if err := g.edit(pairs...); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	}
+}
+
+// The output of config show can be applied, also with the defaults, and changes no value.
+func TestApplyShown(t *testing.T) {
+	for _, all := range []bool{false, true} {
+		g := newGateway(t, localConfig)
+		before := g.effective()
+		await.NoError(t, g.change(func(d *Draft, l config.Layers) error {
+			return d.Apply(l, "/nowhere/shown", config.Format(l.Options(all), nil, config.Option.IsDefault))
+		}))
+		after := g.effective()
+		if changes := before.Changes(&after); len(changes) > 0 {
+			t.Errorf("with all = %t these options have changed: %q", all, changes)
+		}
+	}
+}
+
+// A snapshot gives another gateway the same configuration and files, and undoes later changes at its own.
+func TestRestore(t *testing.T) {
+	snapshot := func(g *gateway) *Snapshot {
+		s, err := NewSnapshot(g.layers(), g.sources.Data)
+		await.NoError(t, err)
+		return s
+	}
+	own := newGateway(t, localConfig)
+	await.NoError(t, own.edit(`"3d"`, `"4d"`))
+	want := snapshot(own)
+	await.NoError(t, own.edit(`"4d"`, `"5d"`, "acl_file =", "# ", "END", "[log]\nlevel = 'debug'\n"))
+	for name, g := range map[string]*gateway{"own": own, "new": newGateway(t, "[gateway]\nname = 'g2'\n[log]\nformat = 'json'\n")} {
+		await.NoError(t, g.change(func(d *Draft, l config.Layers) error { return d.Restore(l, snapshot(g), want, "backup") }))
+		if got := snapshot(g); got.Text != want.Text || !reflect.DeepEqual(got.Files, want.Files) {
+			t.Errorf("%s: got\n%s%q\nwant\n%s%q", name, got.Text, got.Files, want.Text, want.Files)
+		}
+	}
+}
+
+// Commands compute the configuration that a gateway would start with: not that of a rollout under way, nor that of a failed one.
+func TestEffectiveIsCommitted(t *testing.T) {
+	g := newGateway(t, "")
+	f, err := Open(g.sources.Data, func(config.Config) error { return nil })
+	await.NoError(t, errors.Join(err, os.Mkdir(g.sources.Data, 0o700)))
+	_, err = f.Start(g.sources)
+	await.NoError(t, err)
+	committed := "info"
+	for i, level := range []string{"debug", "warn", "error"} {
+		d := &Document{Revision: int64(i + 1), Trial: TrialDefault, Text: "log.level = '" + level + "'"}
+		_, err := f.Begin(d)
+		await.NoError(t, err)
+		for _, end := range []func() error{
+			func() error { return nil },
+			func() (err error) {
+				if level == "warn" {
+					committed = level
+					return f.Accept(d)
+				}
+				_, err = f.Refuse(d, "failed")
+				return err
+			},
+		} {
+			await.NoError(t, end())
+			_, err = f.Reload()
+			await.NoError(t, err)
+			if got := g.effective().Log.Level; got != committed {
+				t.Errorf("rollout of %s: got %s, want %s", level, got, committed)
+			}
+		}
+	}
+}
+
+// Root may run the editor for a gateway that was taken over. Nothing that the gateway returns makes it send a file of its machine.
+func TestEditSendsNoFileThatGatewayChooses(t *testing.T) {
+	secret := filepath.Join(t.TempDir(), "shadow")
+	await.NoError(t, os.WriteFile(secret, []byte("secret"), 0o600))
+	listener := "[[mqtt.listener]]\naddress = ':1'\n"
+	option := "cert_file = '" + secret + "'\n"
+	for name, l := range map[string]config.Layers{
+		"local":     {Local: []config.Text{{Name: "f", Text: listener + option}}},
+		"site":      {Site: listener + option},
+		"variable":  {Local: []config.Text{{Name: "f", Text: listener + "cert_file = '${X}'"}}, Env: map[string]string{"X": secret}},
+		"file name": {Local: []config.Text{{Name: "f\n" + option + "#", Text: listener}}},
+	} {
+		d := newDraft()
+		_ = d.Edit(l, "edited", Editable(l)+"[[mqtt.listener]]\naddress = ':2'\n") // an error is fine
+		if len(d.files) > 0 {
+			t.Errorf("%s: the change has the files %v", name, d.files)
+		}
+	}
+}

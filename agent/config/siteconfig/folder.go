@@ -1,0 +1,414 @@
+package siteconfig
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"cistern/agent/config"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/sys"
+	"cistern/segstore/vfs"
+)
+
+// Names in the data folder.
+const (
+	stateFile  = "settings.json" // has everything; the others are made from it
+	lockFile   = "settings.lock"
+	filesDir   = config.SiteConfigDir
+	trialDir   = "settings.new"
+	formerDir  = config.CommittedConfigDir // so that a rollback needs no free space
+	textFile   = config.SiteConfigFile
+	triesMax   = 3 // for a confirmed document that does not work on this gateway
+	hotKey     = "log.level"
+	endedEarly = "the gateway ended during the trial"
+)
+
+// State is what a gateway stores about the site's settings.
+type State struct {
+	Current *Document `json:"current,omitempty"` // the last confirmed document that works here; nil: none
+	Trial   *Document `json:"trial,omitempty"`   // on trial instead of Current
+	Started bool      `json:"started,omitempty"` // a process has begun to run Trial
+	Refused *Refusal  `json:"refused,omitempty"` // nil after a later document was accepted
+}
+
+// Refusal is the reason why a gateway has returned to its former settings.
+type Refusal struct {
+	Site      string `json:"site,omitempty"`
+	Revision  int64  `json:"revision"`
+	Confirmed bool   `json:"confirmed"` // the other gateways use this revision
+	Tries     int    `json:"tries"`
+	Reason    string `json:"reason"`
+	// Restarts is set from the rollback until the restart that it needs. Any other start may follow a repair.
+	Restarts bool `json:"restarts,omitempty"`
+}
+
+// Folder keeps the site's settings in a gateway's data folder, and applies them to its configuration. It allows
+// concurrent calls.
+type Folder struct {
+	data  string
+	check func(config.Config) error // a further check of a configuration with a new document
+
+	mu      sync.Mutex
+	state   State
+	lock    io.Closer     // nil before there are settings
+	running config.Config // with which this process was started
+	layers  config.Layers // of the configuration in effect
+	ignored []string
+
+	rolledBack *Document // see RolledBackAtStart
+}
+
+// ErrInUse is the error of Open if another process uses the folder.
+var ErrInUse = vfs.ErrLocked
+
+// Open reads the settings that a gateway has stored. They may belong to a process that was just killed.
+func Open(data string, check func(config.Config) error) (*Folder, error) {
+	f := &Folder{data: data, check: check}
+	text, err := os.ReadFile(f.path(stateFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Stat(filepath.Join(f.path(filesDir), textFile)); err != nil {
+			return f, nil
+		}
+		err = nil // recoverState applies: without the site config, the gateway might have no ACL
+	}
+	if err == nil {
+		err = f.takeLock()
+	}
+	if err == nil && json.Unmarshal(text, &f.state) != nil {
+		f.state, err = f.recoverState()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the site's settings can't be read: %w", err)
+	}
+	return f, nil
+}
+
+// HasFile reports whether path is a file of the site's settings in the data folder.
+func HasFile(data, path string) bool {
+	return path != "" && sys.SameFile(filepath.Join(data, filesDir), filepath.Dir(path))
+}
+
+// Pattern returns a shell pattern for all files of the site config.
+func (f *Folder) Pattern() string { return f.path(filesDir) + "*" }
+
+// recoverState returns a state for the files that are in effect, or that were before a trial. It replaces a damaged
+// stateFile, so that the gateway can start. The document has revision 0, so the site's settings replace it.
+func (f *Folder) recoverState() (State, error) {
+	for _, dir := range []string{formerDir, filesDir} {
+		entries, err := os.ReadDir(f.path(dir))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		d := &Document{Files: map[string]File{}}
+		for _, e := range entries {
+			content, readErr := os.ReadFile(filepath.Join(f.path(dir), e.Name()))
+			err = errors.Join(err, readErr)
+			d.Files[e.Name()] = NewFile(content)
+		}
+		d.Text = string(d.Files[textFile].Content)
+		delete(d.Files, textFile)
+		return State{Current: d}, err
+	}
+	return State{}, nil
+}
+
+func (f *Folder) path(name string) string { return filepath.Join(f.data, name) }
+
+// takeLock keeps another process from changing the settings. That process would take the trial of this one for ended.
+func (f *Folder) takeLock() (err error) {
+	if f.lock == nil {
+		f.lock, err = vfs.OS.Lock(f.path(lockFile))
+	}
+	return err
+}
+
+// State returns the stored state. Do not change the documents.
+func (f *Folder) State() State {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.state
+}
+
+// save stores a new state.
+func (f *Folder) save(s State) error {
+	text, err := json.Marshal(&s)
+	if err == nil {
+		err = f.takeLock()
+	}
+	if err == nil {
+		err = atomicfile.WriteBytes(f.path(stateFile), text)
+	}
+	if err != nil {
+		return fmt.Errorf("the site's settings can't be stored: %w", err)
+	}
+	f.state = s
+	return nil
+}
+
+// saveOrRefuse stores a new state. If that fails, no trial begins, since a crash would not end it. The gateway starts with
+// its former settings.
+func (f *Folder) saveOrRefuse(s State) {
+	if err := f.save(s); err != nil {
+		if s.Trial != nil {
+			s.refuse(err.Error())
+		}
+		f.state = s
+	}
+}
+
+// Start returns the effective configuration for a gateway that starts. If the last process ended during a rollout, it rolls that
+// back first.
+func (f *Folder) Start(c config.Sources) (config.Config, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.allowRetry()
+	s := f.state
+	if s.Trial != nil {
+		if s.Started {
+			f.rolledBack = s.Trial
+			s.refuse(endedEarly)
+		}
+		s.Started = s.Trial != nil
+		f.saveOrRefuse(s)
+	}
+	next, err := f.install(c)
+	if err != nil && f.state.Trial != nil {
+		s, f.rolledBack = f.state, f.state.Trial
+		s.refuse(err.Error())
+		f.saveOrRefuse(s)
+		next, err = f.install(c)
+	}
+	f.running, f.layers, f.ignored = next, next.Layers(), next.Ignored()
+	return next, err
+}
+
+// allowRetry lets a gateway that starts try a committed document again which it had given up: the operator may have corrected the
+// local config or the environment.
+func (f *Folder) allowRetry() {
+	s := f.state
+	if s.Trial != nil || s.Refused == nil || !s.Refused.Confirmed {
+		return
+	}
+	r := *s.Refused
+	if !r.Restarts {
+		r.Tries = min(r.Tries, triesMax-1)
+	}
+	r.Restarts, s.Refused = false, &r
+	f.saveOrRefuse(s)
+}
+
+// RolledBackAtStart returns the document that Start has rolled back, or nil.
+func (f *Folder) RolledBackAtStart() *Document {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.rolledBack
+}
+
+// Reload returns the effective configuration that the gateway would have if it restarted now, without a rollback.
+func (f *Folder) Reload() (config.Config, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c, err := f.install(f.running.Sources())
+	if err != nil {
+		return c, err
+	}
+	f.layers.Site, f.ignored = c.Layers().Site, c.Ignored() // a change of the site config restarts the gateway if it has to
+	if !f.needsRestart(&c) {
+		f.layers = c.Layers()
+	}
+	return c, nil
+}
+
+// Ignored returns config.Config.Ignored for the site config in effect.
+func (f *Folder) Ignored() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.ignored
+}
+
+// Layers returns the inputs of the configuration in effect.
+func (f *Folder) Layers() config.Layers {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.layers
+}
+
+// InEffect returns the document that the gateway runs, or nil.
+func (s State) InEffect() *Document { return cmp.Or(s.Trial, s.Current) }
+
+// install writes the files of the document in effect, and returns the configuration with it. Files that have not changed are not
+// written again: the gateway would read them again. Afterwards config.CommittedSiteConfig finds State.Current.
+func (f *Folder) install(c config.Sources) (config.Config, error) {
+	d := f.state.InEffect()
+	if d == nil {
+		if err := errors.Join(f.removeDir(filesDir), f.removeDir(formerDir)); err != nil {
+			return config.Config{}, err
+		}
+		return c.Local()
+	}
+	if err := d.write(f.path(filesDir), ""); err != nil && f.useFormer(d) != nil {
+		return config.Config{}, err
+	}
+	if f.state.Trial == nil {
+		if err := f.removeDir(formerDir); err != nil {
+			return config.Config{}, err
+		}
+	}
+	return c.WithSiteConfig(filepath.Join(f.path(filesDir), textFile), f.state.Trial == nil)
+}
+
+// removeDir removes a directory in the data directory. That need not exist or be readable: the journal reports it better.
+func (f *Folder) removeDir(name string) error {
+	if _, err := os.Lstat(f.path(name)); err != nil {
+		return nil
+	}
+	return os.RemoveAll(f.path(name))
+}
+
+// useFormer replaces the files by those that Begin has kept, if they belong to d. It also works on a full disk.
+func (f *Folder) useFormer(d *Document) error {
+	if err := d.write(f.path(formerDir), ""); err != nil { // writes nothing if they are the same
+		return err
+	}
+	if err := os.RemoveAll(f.path(filesDir)); err != nil {
+		return err
+	}
+	return os.Rename(f.path(formerDir), f.path(filesDir))
+}
+
+// write writes the document's text and files into a folder, and removes other files there. Files that are the same in the
+// folder like get the same modification time.
+func (d *Document) write(dir, like string) error {
+	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	contents := map[string][]byte{textFile: []byte(d.Text)}
+	for name, file := range d.Files {
+		contents[name] = file.Content
+	}
+	for name, content := range contents {
+		path := filepath.Join(dir, name)
+		if has, err := os.ReadFile(path); err == nil && string(has) == string(content) {
+			continue
+		}
+		if err := atomicfile.WriteBytes(path, content); err != nil {
+			return err
+		}
+		old := filepath.Join(like, name)
+		if has, err := os.ReadFile(old); like != "" && err == nil && string(has) == string(content) {
+			if info, err := os.Stat(old); err == nil {
+				_ = os.Chtimes(path, info.ModTime(), info.ModTime()) // otherwise a restart that is not needed
+			}
+		}
+	}
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if _, isUsed := contents[e.Name()]; !isUsed {
+			err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}
+
+// Validate returns the configuration that this gateway would have with a document, and its errors.
+func (f *Folder) Validate(d *Document) (config.Config, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.try(d)
+}
+
+// try is Validate. A nil document stands for none.
+func (f *Folder) try(d *Document) (next config.Config, err error) {
+	defer os.RemoveAll(f.path(trialDir))
+	path := ""
+	if d != nil {
+		if err := d.write(f.path(trialDir), f.path(filesDir)); err != nil {
+			return next, err
+		}
+		path = filepath.Join(f.path(trialDir), textFile)
+	}
+	if next, err = f.running.Sources().WithSiteConfig(path, d == f.state.Current); err == nil {
+		if err = f.check(next); err != nil { // the operator knows the files by their names
+			err = errors.New(strings.ReplaceAll(err.Error(), f.path(trialDir)+string(filepath.Separator), ""))
+		}
+	}
+	next.MoveFiles(f.path(trialDir), f.path(filesDir))
+	return next, err
+}
+
+// needsRestart reports whether this process can't change to a configuration while it runs.
+func (f *Folder) needsRestart(next *config.Config) bool {
+	return slices.ContainsFunc(f.running.Changes(next), func(key string) bool { return key != hotKey })
+}
+
+// Begin starts the trial of a document. If needsRestart is true, the next process runs it. Otherwise the gateway has to
+// read its configuration again.
+func (f *Folder) Begin(d *Document) (needsRestart bool, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	next, err := f.try(d)
+	if err != nil {
+		return false, err
+	}
+	s := f.state
+	if err := cmp.Or(s.Current, new(Document)).write(f.path(formerDir), f.path(filesDir)); err != nil {
+		return false, err
+	}
+	// A wrong certificate shows only in a new connection, and the operator could not correct it afterwards.
+	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(Document)).Files, isSameFile)
+	needsRestart = f.needsRestart(&next) || d.Derived != nil && !d.Confirmed && hasNewFiles
+	s.Trial, s.Started = d, !needsRestart
+	return needsRestart, f.save(s)
+}
+
+// Accept ends the trial: the gateway keeps the document.
+func (f *Folder) Accept(confirmed *Document) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := f.save(State{Current: confirmed}); err != nil {
+		return err
+	}
+	return os.RemoveAll(f.path(formerDir))
+}
+
+// Refuse ends the trial: the gateway returns to its former settings, as after Begin. If no trial runs, Refuse notes that d
+// can't be used here.
+func (f *Folder) Refuse(d *Document, reason string) (needsRestart bool, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	s := f.state
+	wasRunning := s.Trial != nil
+	if !wasRunning {
+		s.Trial = d
+	}
+	s.refuse(reason)
+	if !wasRunning {
+		return false, f.save(s)
+	}
+	next, err := f.try(s.Current)
+	s.Refused.Restarts = err != nil || f.needsRestart(&next)
+	_ = f.save(s)
+	f.state = s // also if the disk is full: the next process ends the stored trial
+	return s.Refused.Restarts, nil
+}
+
+// refuse ends the trial with a reason.
+func (s *State) refuse(reason string) {
+	d := s.Trial
+	tries := 1
+	if r := s.Refused; r != nil && r.Site == d.Site && r.Revision == d.Revision && r.Confirmed == d.Confirmed {
+		tries += r.Tries
+	}
+	s.Refused = &Refusal{Site: d.Site, Revision: d.Revision, Confirmed: d.Confirmed, Tries: tries, Reason: reason}
+	s.Trial, s.Started = nil, false
+}

@@ -1,0 +1,445 @@
+package siteconfig
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/config"
+	"cistern/gossip/base/await"
+)
+
+func edit(t *testing.T, text string) *Draft {
+	t.Helper()
+	d, err := Edit(&Document{Text: text})
+	await.NoError(t, err)
+	return d
+}
+
+// document returns a draft as a document that passes Check.
+func document(t *testing.T, d *Draft, revision int64) *Document {
+	t.Helper()
+	next, err := d.Document("", revision, TrialDefault)
+	await.NoError(t, err)
+	return next
+}
+
+func TestSetAndUnset(t *testing.T) {
+	const start = "[mqtt]\nkeep_alive_max = '1h'\n\n[[stream]]\nname = 'alarms'\nreplicas = 2\n\n[[stream]]\nname = 'plant.values'\n"
+	for _, c := range []struct{ set, unset, want string }{
+		{"mqtt.keep_alive_max=30m", "", strings.Replace(start, "1h", "30m", 1)},
+		{"uplink.bytes_per_second=64KiB", "", start + "\n[uplink]\nbytes_per_second = '64KiB'\n"},
+		{"stream.alarms.replicas=3", "", strings.Replace(start, "= 2", "= 3", 1)},
+		{"stream.plant.values.drain=false", "", strings.Replace(start, "[[stream]]\nname = 'plant", "[[stream]]\ndrain = false\nname = 'plant", 1)},
+		{"stream.new.lane=bulk", "", start + "\n[[stream]]\nlane = 'bulk'\nname = 'new'\n"},
+		{"uplink.schedule=['02:00-05:00']", "uplink.schedule", start},
+		{"uplink.kafka.brokers=[a:9092, b:9092]", "", start + "\n[uplink]\n[uplink.kafka]\nbrokers = ['a:9092', 'b:9092']\n"},
+		{"", "mqtt.keep_alive_max", start[strings.Index(start, "[[stream"):]},
+		{"", "mqtt", start[strings.Index(start, "[[stream"):]},
+		{"", "stream.alarms.replicas", strings.Replace(start, "replicas = 2\n", "", 1)},
+		{"", "stream.alarms", start[:strings.Index(start, "[[stream")] + start[strings.LastIndex(start, "[[stream"):]},
+	} {
+		d := edit(t, start)
+		if key, value, ok := strings.Cut(c.set, "="); ok {
+			if err := d.Set(key, value); err != nil {
+				t.Errorf("set %s: %v", c.set, err)
+			}
+		}
+		if c.unset != "" {
+			if err := d.Unset(c.unset); err != nil {
+				t.Errorf("unset %s: %v", c.unset, err)
+			}
+		}
+		if got := document(t, d, 1).Text; got != c.want {
+			t.Errorf("set %q, unset %q:\n got %s\nwant %s", c.set, c.unset, got, c.want)
+		}
+	}
+	for _, key := range []string{"log.level", "mqtt.acl_file", "stream.none", "stream.alarms.lane"} {
+		if err := edit(t, start).Unset(key); !errors.Is(err, ErrNotSet) {
+			t.Errorf("unset %s: got %v, want ErrNotSet", key, err)
+		}
+	}
+	if err := edit(t, start).Replace("f", "[mqtt]\nkeep_alive_max = 1h"); err == nil || !strings.HasPrefix(err.Error(), "f:2:") {
+		t.Errorf("invalid TOML: got error %v, want one with the position", err)
+	}
+	for _, key := range []string{"mqtt.keep_alive_max.x", "mqtt..x", ""} {
+		if err := edit(t, start).Set(key, "1"); err == nil {
+			t.Errorf("set %q: got no error", key)
+		}
+	}
+}
+
+func TestFilesGoAlong(t *testing.T) {
+	dir := t.TempDir()
+	write := func(name, content string) string {
+		path := filepath.Join(dir, name)
+		await.NoError(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(content), 0o600)))
+		return path
+	}
+	d := edit(t, "")
+	await.NoError(t, d.Set("mqtt.acl_file", write("rules", "topic a")))
+	await.NoError(t, d.Set("mqtt.acl_file", write("new/rules", "topic b")))
+	one := document(t, d, 1)
+	if f := one.Files["rules"]; len(one.Files) != 1 || string(f.Content) != "topic b" || one.Text != "[mqtt]\nacl_file = 'rules'\n" {
+		t.Errorf("the new file replaces the old one: got %+v", one)
+	}
+
+	next, err := Edit(one.WithoutContent())
+	await.NoError(t, err)
+	write("a/ca.pem", "A")
+	write("b/ca.pem", "B")
+	if err := next.Replace(filepath.Join(dir, "elsewhere", "f"), "mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'"); err == nil {
+		t.Error("a missing file: got no error")
+	}
+	await.NoError(t, next.Replace(filepath.Join(dir, "f"), "mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'"))
+	two := document(t, next, 2)
+	if string(two.Files["rules"].Content) != "topic a" || len(two.Files) != 3 || string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "AB" &&
+		string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "BA" {
+		t.Errorf("files of one name: got %+v", two)
+	}
+	if next, err = Edit(one.WithoutContent()); err != nil {
+		t.Fatal(err)
+	}
+	await.NoError(t, next.Replace("f", one.Text+"user_as_client_id = true"))
+	three := document(t, next, 3)
+	if err := three.Validate(); err == nil {
+		t.Error("a document without the content of a file passes Check")
+	}
+	three.Complete(nil, one)
+	if err := three.Validate(); err != nil || string(three.Files["rules"].Content) != "topic b" {
+		t.Errorf("Complete: got %+v, %v", three, err)
+	}
+	packed, err := three.Pack()
+	await.NoError(t, err)
+	if same, err := Unpack(packed); err != nil || string(same.message()) != string(three.message()) {
+		t.Errorf("Unpack: got %+v, %v", same, err)
+	}
+}
+
+// site is a simulated site. Each of its gateways takes the steps of a real one.
+type simulated struct {
+	Site
+	states map[string]*State
+	broken map[string]bool // gateways that don't work with new settings
+	starts []string        // in order
+}
+
+func newSimulated(names ...string) *simulated {
+	s := &simulated{Site: Site{Alive: names, Reports: map[string]Report{}}, states: map[string]*State{}, broken: map[string]bool{}}
+	for _, n := range names {
+		s.states[n] = &State{}
+		s.Reports[n] = Report{Phase: Running}
+	}
+	return s
+}
+
+// step lets a gateway take one step, and reports whether anything changed.
+func (s *simulated) step(name string) bool {
+	state, before := s.states[name], s.Reports[name]
+	if state.Trial == nil {
+		if d := s.Next(state); d != nil && before.Phase == Ready && before.Revision == d.Revision && s.MayStart(name, d) {
+			state.Trial = d
+			s.starts = append(s.starts, name)
+		}
+	} else if c := s.Confirmed; c != nil && c.Revision == state.Trial.Revision && !s.broken[name] {
+		*state = State{Current: c}
+	} else if s.IsCancelled(state.Trial) {
+		state.refuse("cancelled")
+	}
+	missing := ""
+	if s.broken[name] && state.Trial != nil {
+		missing = "broken"
+	}
+	s.Reports[name] = s.ReportOf(state, missing)
+	return s.Reports[name] != before
+}
+
+// settle lets all gateways that are up take steps until nothing changes. At most one of them is starting at a time.
+func (s *simulated) settle(t *testing.T) {
+	t.Helper()
+	for changed := true; changed; {
+		changed = false
+		for _, name := range s.Alive {
+			changed = s.step(name) || changed
+		}
+	}
+}
+
+func TestOneGatewayAfterTheOther(t *testing.T) {
+	s := newSimulated("a", "b", "c")
+	s.Alive = []string{"a", "c"} // b is off
+	first := &Document{Revision: s.NextRevision()}
+	s.Proposed = first
+	s.broken["a"] = true
+	s.settle(t)
+	if !slices.Equal(s.starts, []string{"a"}) || !slices.Equal(s.Missing(1), []string{"a", "c"}) {
+		t.Errorf("the first gateway does not work: started %v, missing %v; want only a to have started", s.starts, s.Missing(1))
+	}
+	s.states["a"].refuse("broken")
+	s.broken["a"] = false
+	s.settle(t)
+	if r := s.Reports["a"]; len(s.starts) != 1 || r.Phase != Refused || r.Reason != "broken" || s.Reports["c"].Phase != Ready {
+		t.Errorf("after the refusal: started %v, reports %v; want no other start", s.starts, s.Reports)
+	}
+	s.Cancelled.Revision = 1
+	s.settle(t)
+
+	s.Proposed = &Document{Revision: s.NextRevision()}
+	s.starts = nil
+	s.settle(t)
+	if s.Proposed.Revision != 2 || !slices.Equal(s.starts, []string{"a", "c"}) || len(s.Missing(2)) > 0 {
+		t.Errorf("second revision %d: started %v, missing %v; want both", s.Proposed.Revision, s.starts, s.Missing(2))
+	}
+	s.Confirmed = &Document{Revision: 2, Confirmed: true}
+	s.settle(t)
+	s.Alive = []string{"a", "b", "c"} // b returns
+	s.settle(t)
+	for name, state := range s.states {
+		if state.Current == nil || state.Current.Revision != 2 || state.Trial != nil || s.Reports[name].Phase != Running {
+			t.Errorf("%s: got %+v, want revision 2", name, state)
+		}
+	}
+}
+
+// While a gateway that was off starts with confirmed settings, no other one does.
+func TestLateGatewaysTakeTurns(t *testing.T) {
+	s := newSimulated("a", "b", "c")
+	s.Confirmed = &Document{Revision: 4, Confirmed: true}
+	s.broken["b"] = true
+	s.settle(t)
+	if !slices.Equal(s.starts, []string{"a", "b"}) {
+		t.Errorf("started %v, want c to wait for b", s.starts)
+	}
+	for range triesMax {
+		s.states["b"].refuse("broken")
+		s.settle(t)
+	}
+	if got := s.starts; !slices.Equal(got[len(got)-1:], []string{"c"}) || s.Reports["b"].Phase != Refused || s.states["b"].Refused.Tries != triesMax {
+		t.Errorf("started %v, reports %v; want b to give up, and c to start", s.starts, s.Reports)
+	}
+}
+
+func TestFolder(t *testing.T) {
+	dir := t.TempDir()
+	file := filepath.Join(dir, "cistern.toml")
+	await.NoError(t, os.WriteFile(file, []byte("[log]\nlevel = 'info'"), 0o600))
+	base, err := config.Load(file, "")
+	await.NoError(t, err)
+	base.Gateway.Data = dir
+	check := func(c config.Config) error {
+		if c.Log.Format == "json" {
+			return errors.New("no JSON here")
+		}
+		return nil
+	}
+	start := func() (*Folder, config.Config) {
+		t.Helper()
+		f, err := Open(dir, check)
+		await.NoError(t, err)
+		c, err := f.Start(base.Sources())
+		await.NoError(t, err)
+		return f, c
+	}
+	end := func(f *Folder) { f.lock.Close() }
+	level := document(t, edit(t, "log.level = 'warn'"), 1)
+	limit := document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 2)
+
+	f, _ := start()
+	if _, err := f.Begin(document(t, edit(t, "log.format = 'json'"), 1)); err == nil {
+		t.Error("a document that the check refuses: got no error")
+	}
+	if needsRestart, err := f.Begin(level); needsRestart || err != nil {
+		t.Errorf("a log level: got restart %t, %v; want none", needsRestart, err)
+	}
+	if c, err := f.Reload(); err != nil || c.Log.Level != "warn" {
+		t.Errorf("Reload: got %s, %v; want the settings of the trial", c.Log.Level, err)
+	}
+	if _, err := Open(dir, check); !errors.Is(err, ErrInUse) {
+		t.Errorf("a second process: got %v, want ErrInUse", err)
+	}
+	end(f)
+
+	f, c := start() // the process was killed
+	if r := f.State().Refused; c.Log.Level != "info" || r == nil || r.Reason != endedEarly {
+		t.Errorf("after a crash during the trial: got %s, %+v; want the former settings", c.Log.Level, r)
+	}
+	await.NoError(t, f.Accept(level))
+	end(f)
+	f, _ = start()
+	if needsRestart, err := f.Begin(limit); !needsRestart || err != nil {
+		t.Errorf("a limit of the uplink: got restart %t, %v; want one", needsRestart, err)
+	}
+	end(f)
+	if f, c = start(); c.Uplink.BytesPerSecond != 64<<10 || c.Log.Level != "info" {
+		t.Errorf("on trial: got %+v", c.Uplink)
+	}
+	if needsRestart, err := f.Refuse(limit, "no operator"); !needsRestart || err != nil {
+		t.Errorf("Refuse: got restart %t, %v; want one", needsRestart, err)
+	}
+	end(f)
+	if f, c = start(); c.Uplink.BytesPerSecond != 0 || c.Log.Level != "warn" || f.State().Refused.Reason != "no operator" {
+		t.Errorf("after the trial: got %+v, %+v; want the former settings", c.Uplink, f.State())
+	}
+	end(f)
+}
+
+func TestValidateDocument(t *testing.T) {
+	good := func() *Document {
+		return &Document{Revision: 1, Trial: time.Minute, Files: map[string]File{"a": NewFile([]byte("x"))}}
+	}
+	for name, change := range map[string]func(*Document){
+		"revision":    func(d *Document) { d.Revision = 0 },
+		"short trial": func(d *Document) { d.Trial = time.Second },
+		"long trial":  func(d *Document) { d.Trial = 48 * time.Hour },
+		"folder":      func(d *Document) { d.Files["../a"] = d.Files["a"] },
+		"own name":    func(d *Document) { d.Files[textFile] = d.Files["a"] },
+		"content":     func(d *Document) { d.Files["a"] = File{SHA256: d.Files["a"].SHA256, Content: []byte("y")} },
+	} {
+		d := good()
+		change(d)
+		if d.Validate() == nil {
+			t.Errorf("%s: got no error", name)
+		}
+	}
+	if err := good().Validate(); err != nil {
+		t.Error(err)
+	}
+}
+
+// Two operators may get the same revision from different gateways. A gateway keeps only the settings that it has tried.
+func TestConfirmedIsOther(t *testing.T) {
+	trial := &Document{Revision: 3, Text: "a = 1"}
+	for text, isSame := range map[string]bool{"a = 1": true, "a = 2": false} {
+		s := Site{Confirmed: &Document{Revision: 3, Text: text, Confirmed: true}}
+		if s.IsConfirmed(trial) != isSame || s.IsCancelled(trial) == isSame {
+			t.Errorf("%s: got confirmed %t, cancelled %t", text, s.IsConfirmed(trial), s.IsCancelled(trial))
+		}
+	}
+}
+
+// loadEmpty returns the configuration of an empty file.
+func loadEmpty(t *testing.T) config.Config {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "cistern.toml")
+	await.NoError(t, os.WriteFile(file, nil, 0o600))
+	c, err := config.Load(file, "")
+	await.NoError(t, err)
+	return c
+}
+
+// start starts a gateway with the settings in dir. The caller closes the folder's lock.
+func start(t *testing.T, dir string, base config.Config) (*Folder, config.Config) {
+	t.Helper()
+	f, err := Open(dir, func(config.Config) error { return nil })
+	await.NoError(t, err)
+	c, err := f.Start(base.Sources())
+	await.NoError(t, err)
+	return f, c
+}
+
+// A gateway returns to its former settings if its disk is full: by itself, and after a power cut.
+func TestFullDisk(t *testing.T) {
+	base := loadEmpty(t)
+	for _, isCut := range []bool{false, true} {
+		dir := t.TempDir()
+		trial := document(t, edit(t, "log.format = 'json'"), 2)
+		f, _ := start(t, dir, base)
+		await.NoError(t, f.Accept(document(t, edit(t, "log.level = 'warn'"), 1)))
+		f.lock.Close()
+		f, _ = start(t, dir, base)
+		if _, err := f.Begin(trial); err != nil {
+			t.Fatal(err)
+		}
+		f.lock.Close()
+		f, _ = start(t, dir, base)
+		// Folders in the place of the temporary files let each write fail.
+		for _, name := range []string{stateFile, filesDir + "/" + textFile} {
+			path := filepath.Join(dir, filepath.Dir(name), "."+filepath.Base(name)+".new", "full")
+			await.NoError(t, os.MkdirAll(path, 0o700))
+		}
+		if !isCut {
+			if needsRestart, err := f.Refuse(trial, "no operator"); !needsRestart || err != nil {
+				t.Errorf("Refuse: got restart %t, %v; want one", needsRestart, err)
+			}
+		}
+		f.lock.Close()
+		f, c := start(t, dir, base)
+		if c.Log.Format == "json" || c.Log.Level != "warn" || f.State().Trial != nil {
+			t.Errorf("after the trial (power cut %t): got %+v, want the former settings", isCut, c.Log)
+		}
+		f.lock.Close()
+	}
+}
+
+// A gateway starts with the same settings if the file with its state is damaged, and takes those of its site again.
+func TestDamagedState(t *testing.T) {
+	base, dir := loadEmpty(t), t.TempDir()
+	damage := func(f *Folder) {
+		t.Helper()
+		f.lock.Close()
+		await.NoError(t, os.WriteFile(filepath.Join(dir, stateFile), []byte(`{"current":{"rev`), 0o600))
+	}
+	f, _ := start(t, dir, base)
+	confirmed := document(t, edit(t, "log.level = 'warn'"), 1)
+	await.NoError(t, f.Accept(confirmed))
+	f.lock.Close()
+	f, _ = start(t, dir, base)
+	damage(f)
+	f, c := start(t, dir, base)
+	if c.Log.Level != "warn" {
+		t.Errorf("got level %s, want the settings from before the damage", c.Log.Level)
+	}
+	state := f.State()
+	if next := (&Site{Confirmed: confirmed}).Next(&state); next != confirmed {
+		t.Errorf("got next %+v, want the settings of the site", next)
+	}
+	if _, err := f.Begin(document(t, edit(t, "log.level = 'error'"), 2)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := f.Reload(); err != nil {
+		t.Fatal(err)
+	}
+	damage(f)
+	if f, c = start(t, dir, base); c.Log.Level != "warn" {
+		t.Errorf("damaged during a trial: got level %s, want the former settings", c.Log.Level)
+	}
+	f.lock.Close()
+	await.NoError(t, os.Remove(filepath.Join(dir, stateFile)))
+	if f, c = start(t, dir, base); c.Log.Level != "warn" {
+		t.Errorf("deleted: got level %s, want the former settings", c.Log.Level)
+	}
+	f.lock.Close()
+}
+
+// A gateway that has given up a committed document tries it once more after each start, except for the restart of the rollback.
+func TestRetryAfterRepair(t *testing.T) {
+	base, dir := loadEmpty(t), t.TempDir()
+	site := &Site{Confirmed: document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 1)}
+	site.Confirmed.Confirmed = true
+	f, _ := start(t, dir, base)
+	restart := func(wantRetry bool) {
+		t.Helper()
+		f.lock.Close()
+		f, _ = start(t, dir, base)
+		if state := f.State(); state.Trial == nil && (site.Next(&state) != nil) != wantRetry {
+			t.Fatalf("got %+v, want a retry: %t", state.Refused, wantRetry)
+		}
+	}
+	for range triesMax {
+		_, err := f.Refuse(site.Confirmed, "RATE is not set")
+		await.NoError(t, err)
+	}
+	restart(true)
+	_, err := f.Begin(site.Confirmed)
+	await.NoError(t, err)
+	restart(false)
+	_, err = f.Refuse(site.Confirmed, "the port is taken")
+	await.NoError(t, err)
+	restart(false)
+	restart(true)
+	f.lock.Close()
+}

@@ -1,0 +1,169 @@
+package siteconfig
+
+import "slices"
+
+// Phase is the progress of a gateway with a document.
+type Phase string
+
+// The phases, in their order.
+const (
+	Ready    Phase = "ready"    // the gateway can use the document, and waits for its turn
+	Starting Phase = "starting" // it applies the document, and is not back in its site yet
+	Running  Phase = "running"
+	Refused  Phase = "refused" // it has returned to its former settings, or never began
+)
+
+// Report is the state of one gateway. Each gateway writes its own to the site's table.
+type Report struct {
+	Revision int64  `json:"revision"` // 0 for a gateway without settings of the site
+	Phase    Phase  `json:"phase"`
+	Reason   string `json:"reason,omitempty"` // of Refused, or the reason why the gateway does not work yet
+}
+
+// Site is the content of the site's table.
+type Site struct {
+	ID        string    `json:"id,omitempty"` // "" for a gateway on its own
+	Confirmed *Document `json:"confirmed,omitempty"`
+	Proposed  *Document `json:"proposed,omitempty"` // newer than Confirmed, or nil
+	// Inherited is the site config that the answering gateway has from before its site, which has none yet. The first change starts
+	// from it, since that change replaces it.
+	Inherited *Document         `json:"inherited,omitempty"`
+	Cancelled Cancellation      `json:"cancelled,omitzero"`
+	Reports   map[string]Report `json:"reports"` // by the name of the gateway
+	Alive     []string          `json:"alive"`   // the gateways that are up
+}
+
+// Cancellation ends the trial of a revision, by an operator's order.
+type Cancellation struct {
+	Revision int64  `json:"revision"`
+	Reason   string `json:"reason,omitempty"`
+}
+
+// Next returns the document that a gateway with this state has to run next, or nil.
+func (s *Site) Next(of *State) *Document {
+	if s.Confirmed.IsNewer(of.Current) && !of.Refused.isFinal(s.Confirmed) {
+		return s.Confirmed
+	}
+	if p := s.Pending(); p.IsNewer(of.Current) && !of.Refused.isFinal(p) {
+		return p
+	}
+	return nil
+}
+
+// Pending returns the proposed document, unless it is confirmed or cancelled. Then it returns nil.
+func (s *Site) Pending() *Document {
+	if p := s.Proposed; p.IsNewer(s.Confirmed) && s.Cancelled.Revision != p.Revision {
+		return p
+	}
+	return nil
+}
+
+// Outcome returns the state of the last proposed document if it came through the centre, or else nil.
+func (s *Site) Outcome() *Outcome {
+	switch p := s.Proposed; {
+	case p == nil || p.Derived == nil:
+		return nil
+	case s.IsConfirmed(p):
+		return &Outcome{Revision: p.Revision, State: Kept}
+	case s.Pending() != nil:
+		return &Outcome{Revision: p.Revision, State: OnTrial}
+	}
+	return &Outcome{s.Proposed.Revision, TakenBack, s.Cancelled.Reason}
+}
+
+// isFinal reports whether the gateway does not try a document again. It tries a confirmed one several times, since
+// another fault may have ended the first trial.
+func (r *Refusal) isFinal(d *Document) bool {
+	if r == nil || r.Site != d.Site || r.Revision != d.Revision {
+		return false
+	}
+	return r.Confirmed == d.Confirmed && (!d.Confirmed || r.Tries >= triesMax)
+}
+
+// IsConfirmed reports whether the document that a gateway has on trial is confirmed.
+func (s *Site) IsConfirmed(trial *Document) bool {
+	c := s.Confirmed
+	return c != nil && c.Site == trial.Site && c.Revision == trial.Revision && c.HasSameSettings(trial)
+}
+
+// IsCancelled reports whether a gateway has to end its trial of a document: it was cancelled, or replaced by another one.
+func (s *Site) IsCancelled(trial *Document) bool {
+	if s.Confirmed != nil && s.Confirmed.Site == trial.Site && s.Confirmed.Revision >= trial.Revision {
+		return !s.IsConfirmed(trial)
+	}
+	return s.Cancelled.Revision == trial.Revision || s.Proposed != nil && s.Proposed.Revision > trial.Revision
+}
+
+// MayStart reports whether it is the turn of the named gateway to run a document. One gateway starts at a time, in the
+// order of their names, and only when all have checked the document. A proposed document also waits until all gateways
+// are in sync, and if one has refused it, no other one starts with it.
+func (s *Site) MayStart(name string, d *Document) bool {
+	for other, r := range s.Reports {
+		if other == name || r.Revision != d.Revision {
+			continue
+		}
+		isAlive := slices.Contains(s.Alive, other)
+		if r.Phase == Refused && !d.Confirmed || r.Phase == Starting && (isAlive || !d.Confirmed) {
+			return false
+		}
+	}
+	for _, other := range s.Alive {
+		r := s.Reports[other]
+		if r.Revision == d.Revision && r.Reason != "" && !d.Confirmed {
+			return false
+		}
+		if other != name && (r.Revision < d.Revision || r.Phase == Ready && r.Revision == d.Revision && other < name) {
+			return false
+		}
+	}
+	return true
+}
+
+// Missing returns the gateways that have to run a revision before it can be confirmed: those that are up, and those
+// that have begun to start with it.
+func (s *Site) Missing(revision int64) (names []string) {
+	for _, name := range s.Alive {
+		if r := s.Reports[name]; r.Revision != revision || r.Phase != Running {
+			names = append(names, name)
+		}
+	}
+	for name, r := range s.Reports {
+		if r.Revision == revision && r.Phase == Starting && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// NextRevision returns the revision for the next document. It is never used twice, also not after a failed trial.
+func (s *Site) NextRevision() int64 {
+	var last int64
+	for _, d := range []*Document{s.Confirmed, s.Proposed} {
+		if d != nil {
+			last = max(last, d.Revision)
+		}
+	}
+	return last + 1
+}
+
+// ReportOf returns the report of a gateway with this state. missing is the reason why it does not work yet, or "".
+func (s *Site) ReportOf(of *State, missing string) Report {
+	next, refused, current := s.Next(of), of.Refused, of.Current
+	if current != nil && current.Site != s.ID {
+		current = nil
+	}
+	switch {
+	case of.Trial != nil && missing != "":
+		return Report{of.Trial.Revision, Starting, missing}
+	case of.Trial != nil:
+		return Report{Revision: of.Trial.Revision, Phase: Running}
+	case next != nil:
+		return Report{next.Revision, Ready, missing}
+	case refused != nil && refused.Site == s.ID && (current == nil || refused.Revision > current.Revision):
+		return Report{refused.Revision, Refused, refused.Reason}
+	case current != nil:
+		return Report{Revision: current.Revision, Phase: Running}
+	}
+	return Report{Phase: Running}
+}

@@ -1,0 +1,117 @@
+package health
+
+import (
+	"context"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/firmware/board"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/retry"
+)
+
+// inspectBoard updates the board's report every minute until ctx ends.
+func (r *Reporter) inspectBoard(ctx context.Context) error {
+	dataDisk, powerFail := r.cfg.DataDisk.Device, LastPowerFail(r.config.Gateway.Data)
+	journal, wasUnderVoltage := int64(0), false
+	for {
+		report, written := board.ReadReport("/"), r.store.Stats().BytesWritten
+		for i := range report.Disks {
+			own := int64(0)
+			if report.Disks[i].Device == dataDisk {
+				own = written - journal
+			}
+			r.countWear(&report.Disks[i], report, own)
+		}
+		journal = written
+		if report.Supply != nil {
+			wasUnderVoltage = wasUnderVoltage || report.Supply.UnderVoltage
+			report.Supply.UnderVoltageOnce = wasUnderVoltage
+		}
+		r.lastBoard.Store(&status.Board{Report: *report, DataOn: dataDisk, PowerFail: powerFail})
+		if retry.Sleep(ctx, time.Minute) != nil {
+			return nil
+		}
+	}
+}
+
+// countWear adds the bytes that were written to a disk since the last report; journal is the journal's share. The sum
+// is stored in the padding of the next commit, so it causes no additional write.
+func (r *Reporter) countWear(d *board.Disk, report *board.Report, journal int64) {
+	if d.ID() == "" {
+		return
+	}
+	key, state := "wear/"+d.ID(), r.store.State()
+	var w board.Wear
+	_ = json.Unmarshal(state.Get(key), &w) // a new disk has no sum, and begins with 0
+	before := w.Bytes
+	w.Count(d, report, journal)
+	if text, err := json.Marshal(&w); err == nil && w.Bytes != before {
+		state.Put(key, text)
+	}
+}
+
+// describeBoard returns the board's status, or nil before the first report.
+func (r *Reporter) describeBoard() *status.Board {
+	last := r.lastBoard.Load()
+	if last == nil {
+		return nil
+	}
+	b := *last
+	b.Problems = r.cfg.Board.Problems()
+	if r.config.Board.LED != (board.LED{}) {
+		b.Pattern = r.cfg.Board.Shown().String()
+	}
+	return &b
+}
+
+// warningPatterns are the LED's patterns for warnings. Warnings with severity Failing have board.Failing instead. The
+// LED does not show other warnings.
+var warningPatterns = map[status.Code]board.Pattern{
+	status.UplinkDown:      board.NoUplink,
+	status.GatewayDead:     board.Site,
+	status.RecordsParked:   board.Site,
+	status.UnderReplicated: board.Site,
+	status.GatewayFenced:   board.Site,
+	status.SiteConflict:    board.Site,
+	status.DiskNearlyFull:  board.Card,
+	status.CardFailing:     board.Card,
+}
+
+// patternOf returns the LED's pattern for the worst active warning.
+func patternOf(active []status.ActiveWarning) board.Pattern {
+	worst := board.OK
+	for _, w := range active {
+		p := warningPatterns[w.Code]
+		if w.Severity == status.Failing {
+			p = board.Failing
+		}
+		worst = max(worst, p)
+	}
+	return worst
+}
+
+// PowerFile is the file for the last power failure. The journal is already closed when it is written.
+const PowerFile = "power-fail.json"
+
+// SavePowerFail saves the last power failure in a data folder, for the status.
+func SavePowerFail(data string, p *status.PowerFail) error {
+	text, err := json.Marshal(p)
+	if err != nil {
+		return err
+	}
+	return atomicfile.WriteBytes(filepath.Join(data, PowerFile), text)
+}
+
+// LastPowerFail returns the last power failure, or nil if there was none.
+func LastPowerFail(data string) *status.PowerFail {
+	p := new(status.PowerFail)
+	text, err := os.ReadFile(filepath.Join(data, PowerFile))
+	if err != nil || json.Unmarshal(text, p) != nil {
+		return nil
+	}
+	return p
+}

@@ -1,0 +1,51 @@
+package health
+
+import (
+	"testing"
+
+	"cistern/agent/status"
+	"cistern/firmware/board"
+)
+
+func TestPatternOf(t *testing.T) {
+	for _, test := range []struct {
+		codes []status.Code
+		want  board.Pattern
+	}{
+		{nil, board.OK},
+		{[]status.Code{status.ClockUnsynced, status.NoUplinkConfigured}, board.OK},
+		{[]status.Code{status.UplinkDown}, board.NoUplink},
+		{[]status.Code{status.RecordsParked, status.UplinkDown}, board.Site},
+		{[]status.Code{status.DiskNearlyFull, status.RecordsParked}, board.Card},
+		{[]status.Code{status.StoreLatched, status.GatewayFenced}, board.Failing},
+	} {
+		var active []status.ActiveWarning
+		for _, c := range test.codes {
+			active = append(active, status.ActiveWarning{Warning: c.Warning()})
+		}
+		if got := patternOf(active); got != test.want {
+			t.Errorf("%v: %s, want %s", test.codes, got, test.want)
+		}
+	}
+}
+
+// TestCountWear: each card has a sum of the bytes that were written to it. The sum goes on after a restart, and when the
+// card is inserted again. An unchanged sum is not stored again.
+func TestCountWear(t *testing.T) {
+	a := newReporter(t)
+	for i, step := range []struct {
+		cid           string
+		written, want int64
+		storesSum     bool // of card a
+	}{{"a", 10, 10, true}, {"a", 30, 30, true}, {"b", 3, 3, false}, {"a", 35, 35, true}, {"a", 35, 35, false}} {
+		before := string(a.store.State().Get("wear/cid-a"))
+		d := board.Disk{CID: step.cid, BytesWritten: step.written}
+		a.countWear(&d, new(board.Report), 0)
+		if d.WrittenTotal != step.want {
+			t.Errorf("step %d: got %d bytes, want %d", i, d.WrittenTotal, step.want)
+		}
+		if isStored := before != string(a.store.State().Get("wear/cid-a")); isStored != step.storesSum {
+			t.Errorf("step %d: got sum of card a stored %v, want %v", i, isStored, step.storesSum)
+		}
+	}
+}

@@ -1,0 +1,94 @@
+package health
+
+import (
+	"fmt"
+	"slices"
+
+	"cistern/agent/status"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// The backlog is a warning if it takes more than nearlyFull of the capacity, or will fill it within fullSoon seconds.
+// The latter ends only at fullSoonEnd, so that a forecast near the threshold does not flap.
+const (
+	nearlyFull  = 0.8
+	fullSoon    = 24 * 3600
+	fullSoonEnd = 30 * 3600
+)
+
+// droppingSeconds is how long after a drop a gateway that drains still counts as dropping.
+const droppingSeconds = 120
+
+// usage returns the store's usage, with the capacity up to the first rejected record. The heaviest senders are rejected
+// once only the reserve of their quotas is left, which on a large disk is months before it is all used.
+func (r *Reporter) usage() segstore.Usage {
+	u := r.store.Usage()
+	if !r.dropsOnly() {
+		u.CapacityBytes = max(0, u.CapacityBytes-r.cfg.Flash.Reserve())
+	}
+	return u
+}
+
+// dropsOnly reports whether records to drain have arrived, and all of them in streams that drop instead of rejecting.
+func (r *Reporter) dropsOnly() bool {
+	drops := false
+	for _, log := range r.store.Logs() {
+		c, _ := r.store.Stream(log.Partition().Stream)
+		if !c.Drains() || metadata.IsReserved(c.Name) || log.EndOffset() == 0 {
+			continue
+		}
+		if c.WhenFull == metadata.Refuse {
+			return false
+		}
+		drops = true
+	}
+	return drops
+}
+
+// checkDisk sets d.Storage.Forecast, and updates the warnings about disk space. The uplink's warnings must be up to date.
+func (r *Reporter) checkDisk(d *status.Document) {
+	h, s := r.health, &d.Storage
+	warnings := h.Active()
+	active := func(code status.Code) bool {
+		return slices.ContainsFunc(warnings, func(w status.ActiveWarning) bool { return w.Code == code })
+	}
+	stalled := active(status.UplinkDown) || active(status.NoUplinkConfigured)
+	rejecting := s.Full || r.cfg.Flash.IsFull()
+	littleLeft := s.BacklogFraction() > nearlyFull
+	switch {
+	case rejecting, s.BacklogFraction() == 1, littleLeft && dropping(d, stalled):
+		s.Forecast = status.Forecast{State: status.ForecastFull}
+	case s.RepackError != "": // Usage assumes repacking, without which a trickle takes a hundred times the space
+		s.Forecast = status.Forecast{State: status.ForecastUnknown}
+	default:
+		s.Forecast = r.forecaster.forecast(stalled)
+	}
+
+	var horizon int64 = fullSoon
+	if active(status.DiskNearlyFull) {
+		horizon = fullSoonEnd
+	}
+	soon := s.Forecast.Filling() && s.Forecast.Seconds < horizon
+	detail := fmt.Sprintf("the backlog takes %.0f %% of %s; %s", 100*s.BacklogFraction(), human.Bytes(s.CapacityBytes), s.Forecast)
+	if s.CapacityBytes == 0 {
+		detail = fmt.Sprintf("the file system has %s free, which leaves almost no room for a backlog", human.Bytes(s.FreeBytes))
+	}
+	h.Update(status.DiskNearlyFull, !rejecting && (littleLeft || soon), "%s", detail)
+	h.Update(status.DiskFullRefusing, rejecting, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
+	h.Update(status.RepackFailing, s.RepackError != "", "%s", s.RepackError)
+}
+
+// dropping reports whether the gateway drops undrained records. Each drop frees a whole file, which at a trickle lasts for
+// days. So during an outage any drop from the present backlog counts.
+func dropping(d *status.Document, stalled bool) bool {
+	for _, p := range d.Partitions() {
+		recent := p.DroppedSeconds < droppingSeconds
+		inThisOutage := stalled && p.DroppedSeconds < p.Backlog.OldestSeconds
+		if p.Dropped > 0 && (recent || inThisOutage) {
+			return true
+		}
+	}
+	return false
+}

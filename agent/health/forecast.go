@@ -1,0 +1,177 @@
+package health
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/segstore"
+)
+
+// Spans of the forecast, in minutes.
+const (
+	hour = 60
+	day  = 24 * hour
+
+	historyMinutes = 4 * day  // includes a whole working day, even on Monday morning
+	maxBurst       = 3 * hour // of an import or a replica's catch-up; shorter than a work shift
+	minRise        = 3        // until a rate without precedent counts as the new normal
+	nearHorizon    = 6 * hour // a disk that fills this soon does not last until the daily mean applies
+	growthStep     = 2        // the backlog counts as growing after two such steps
+)
+
+// minGrowth is the fraction of new bytes that must stay in the backlog for it to count as growing. Less may be records in flight.
+const minGrowth = 0.05
+
+// forecaster predicts when the disk is full, from the store's usage in each minute of the last four days. It keeps
+// nothing over a restart. The zero value is ready, and safe for concurrent use.
+type forecaster struct {
+	mu      sync.Mutex
+	lastAt  time.Time // of the latest observation
+	last    segstore.Usage
+	next    time.Time // end of the current minute; zero until records arrive
+	counted int64     // Usage.AddedBytes at the start of the current minute
+
+	added   []int64 // bytes in each minute, oldest first; at most historyMinutes
+	backlog []int64 // bytes at the start of each of the last minutes, including the current one; at most hour+1
+
+	// Derived from the above once a minute.
+	dailyRate, hourlyRate float64 // bytes per second
+	retained              float64 // see retainedFraction
+}
+
+// observe records the store's usage. It must be called several times a minute. Only the monotonic clock of now is used.
+func (f *forecaster) observe(now time.Time, u segstore.Usage) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !now.After(f.lastAt) || u.AddedBytes < f.last.AddedBytes { // a concurrent call has overtaken this one
+		return
+	}
+	if f.next.IsZero() && u.AddedBytes > 0 {
+		f.next, f.counted, f.backlog = now.Add(time.Minute), u.AddedBytes, []int64{u.BacklogBytes}
+	}
+	minuteEnded := false
+	for ; !f.next.IsZero() && !now.Before(f.next); f.next = f.next.Add(time.Minute) {
+		part := float64(f.next.Sub(f.lastAt)) / float64(now.Sub(f.lastAt))
+		atEnd := func(before, after int64) int64 { return before + int64(part*float64(after-before)) }
+		total := atEnd(f.last.AddedBytes, u.AddedBytes)
+		f.added = lastN(append(f.added, total-f.counted), historyMinutes)
+		f.backlog = lastN(append(f.backlog, atEnd(f.last.BacklogBytes, u.BacklogBytes)), hour+1)
+		f.counted, minuteEnded = total, true
+	}
+	f.lastAt, f.last = now, u
+	if minuteEnded {
+		minutes := withoutBurst(sinceRise(f.added))
+		f.dailyRate, f.hourlyRate = busiestDay(minutes), perSecond(lastN(minutes, hour))
+		f.retained = retainedFraction(f.added, f.backlog)
+	}
+}
+
+// forecast returns the forecast at the latest observation. stalled means that nothing is being drained, which the
+// backlog itself shows only after minutes.
+func (f *forecaster) forecast(stalled bool) status.Forecast {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch {
+	case f.next.IsZero():
+		return status.Forecast{State: status.ForecastIdle}
+	case len(f.added) == 0:
+		return status.Forecast{State: status.ForecastUnknown}
+	case f.dailyRate == 0:
+		return status.Forecast{State: status.ForecastIdle}
+	}
+	free := float64(max(0, f.last.CapacityBytes-f.last.BacklogBytes))
+	state, rate := status.ForecastSteady, f.dailyRate
+	if free < f.hourlyRate*nearHorizon*60 {
+		rate = max(rate, f.hourlyRate)
+	}
+	shrinking := f.last.BacklogBytes < f.backlog[max(0, len(f.backlog)-2)]
+	switch {
+	case stalled:
+		state = status.ForecastFilling
+	case f.retained > 0 && !shrinking:
+		state, rate = status.ForecastFilling, rate*f.retained
+	}
+	return status.Forecast{State: state, Seconds: max(1, int64(min(free/rate, float64(status.MaxForecastSeconds))))}
+}
+
+// sinceRise returns the minutes since traffic rose to more than twice its usual peak, if it is still there. Otherwise it
+// returns all of them. A daily mean would take a day to notice new devices.
+func sinceRise(minutes []int64) []int64 {
+	level := slices.Min(lastN(minutes, minRise))
+	start := len(minutes)
+	for start > 0 && 2*minutes[start-1] >= level {
+		start--
+	}
+	if start > 0 && level > 2*usualPeak(minutes[:start]) {
+		return minutes[start:]
+	}
+	return minutes
+}
+
+// withoutBurst returns a copy of minutes in which a one-time burst is cut down to the usual peak.
+func withoutBurst(minutes []int64) []int64 {
+	peak, cut := usualPeak(minutes), make([]int64, len(minutes))
+	for i, n := range minutes {
+		cut[i] = min(n, peak)
+	}
+	return cut
+}
+
+// usualPeak returns the highest minute outside of one burst. That is the span of maxBurst, or of half of the minutes if
+// that is less, whose removal lowers the peak the most. Bursts that recur don't fit into one span, so they count.
+func usualPeak(minutes []int64) int64 {
+	span := min(maxBurst, len(minutes)/2)
+	peakFrom := make([]int64, len(minutes)+1)
+	for i, n := range slices.Backward(minutes) {
+		peakFrom[i] = max(n, peakFrom[i+1])
+	}
+	lowest, peakBefore := peakFrom[span], int64(0)
+	for i, n := range minutes[:len(minutes)-span] {
+		peakBefore = max(peakBefore, n)
+		lowest = min(lowest, max(peakBefore, peakFrom[i+1+span]))
+	}
+	return lowest
+}
+
+// busiestDay returns the mean bytes per second of the busiest whole day, counting back from the last minute, or of all
+// minutes if they are less than a day. It is 0 if nothing has arrived in the last day.
+func busiestDay(minutes []int64) float64 {
+	rate := perSecond(lastN(minutes, day))
+	for end := len(minutes) - day; end >= day && rate > 0; end -= day {
+		rate = max(rate, perSecond(minutes[end-day:end]))
+	}
+	return rate
+}
+
+// retainedFraction returns the fraction of new bytes that has stayed in the backlog since it began to grow, or 0 if it
+// is not growing. backlog has the values at the boundaries of the last minutes of added.
+func retainedFraction(added, backlog []int64) float64 {
+	added = lastN(added, len(backlog)-1)
+	var fraction float64
+	var allAdded, allGrown int64
+	for end := len(added); end >= growthStep; end -= growthStep {
+		in, grown := sum(added[end-growthStep:end]), backlog[end]-backlog[end-growthStep]
+		if float64(grown) < minGrowth*float64(in) {
+			break
+		}
+		if in > 0 && allAdded > 0 { // leaves out the oldest step, in the middle of which the growth began
+			fraction = min(1, float64(allGrown)/float64(allAdded))
+		}
+		allAdded, allGrown = allAdded+in, allGrown+grown
+	}
+	return fraction
+}
+
+func perSecond(minutes []int64) float64 { return float64(sum(minutes)) / float64(60*len(minutes)) }
+
+func sum(values []int64) (total int64) {
+	for _, n := range values {
+		total += n
+	}
+	return total
+}
+
+// lastN returns the last n values, or all if there are fewer.
+func lastN(values []int64, n int) []int64 { return values[max(0, len(values)-n):] }

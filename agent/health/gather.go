@@ -1,0 +1,137 @@
+package health
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"cistern/agent/fleet"
+	"cistern/agent/host/process"
+	"cistern/agent/status"
+	"cistern/bridge/mqtt"
+	"cistern/gossip/base/invariant"
+	"cistern/segstore/vfs"
+)
+
+// Status implements status.Gatherer.
+func (r *Reporter) Status() *status.Document {
+	now := time.Now()
+	d := &status.Document{
+		Gateway: status.Gateway{
+			Name: r.config.Gateway.Name, Site: r.config.Gateway.Site, ID: r.cfg.reportID(), Version: r.cfg.Version, Data: r.config.Gateway.Data,
+			Started: r.cfg.Started, UptimeSeconds: now.Sub(r.cfg.Started).Seconds(), Clock: r.cfg.Clock.Check(), TimeZone: zoneText(now),
+		},
+		Storage: r.storageStatus(),
+		Process: process.Status(),
+		MQTT:    status.MQTT{Listeners: []status.Listener{}},
+		Sources: []status.Source{},
+
+		Violations: invariant.All(),
+		Incidents:  r.cfg.Incidents.All(),
+	}
+	if servers := r.cfg.Servers(); servers != nil {
+		d.MQTT, d.Sources = r.mqttStatus(servers), servers.Sources()
+	}
+	if address := r.config.Kafka.Address; address != "" {
+		d.Kafka = &status.Kafka{Address: address, Clients: r.cfg.Kafka.Clients()}
+	}
+	for _, err := range r.cfg.Logins.Problems() {
+		d.MQTT.Problems = append(d.MQTT.Problems, mqtt.Problem{Kind: mqtt.FileWrong, Reason: err.Error()})
+	}
+	received := d.MQTT.Received
+	for i := range d.Sources {
+		received += d.Sources[i].Received
+	}
+	d.MQTT.ReceivedPerSecond = r.received.update(now, received)
+	if r.cfg.Site == nil {
+		r.cfg.Outbox.Describe(d)
+		d.OpenError = r.cfg.OpenError()
+	} else {
+		r.cfg.Site.Describe(d, r.cfg.Outbox.Describe)
+	}
+	d.CountLost()
+	d.Traffic, d.AuditError = r.traffic.update(now, d), r.cfg.AuditError()
+	d.Board = r.describeBoard()
+	d.Settings, d.Downlink = r.cfg.Settings(), r.cfg.Downlink()
+	r.warn(d)
+	d.Complete()
+	d.LastReports = r.Reports.lastOfAbsent(d.Site)
+	d.Summary = fleet.OwnSummary(d)
+	return d
+}
+
+func (r *Reporter) storageStatus() status.Storage {
+	s := status.Storage{Stats: r.store.Stats(), Lost: r.store.Losses()}
+	usage := r.usage()
+	r.forecaster.observe(time.Now(), usage)
+	s.CapacityBytes, s.BacklogBytes, s.AddedBytes = usage.CapacityBytes, usage.BacklogBytes, usage.AddedBytes
+	s.DailyWriteBudget, s.WriteBudgetWhy = r.cfg.WriteBudget, r.cfg.WriteBudgetWhy
+	s.WriteAllowance, s.WaitsForBudget = r.cfg.Budget.Status()
+	s.FreeBytes, _ = vfs.OS.Free(r.config.Gateway.Data) // 0 if it is not known
+	return s
+}
+
+// mqttStatus returns the status of the MQTT server.
+func (r *Reporter) mqttStatus(servers *Servers) status.MQTT {
+	out, server := status.MQTT{Listeners: []status.Listener{}}, servers.MQTT
+	clients := server.ClientsByListener()
+	for i, addr := range server.Addrs() {
+		out.Listeners = append(out.Listeners, status.Listener{Address: addr.String(), Anonymous: r.config.MQTT.Listeners[i].Anonymous, Clients: clients[addr.String()]})
+	}
+	out.Clients, out.Problems, out.RefusedKept = int64(server.Connections()), server.Problems(), servers.RefusedKept
+	if r.config.Kafka.Address != "" {
+		out.Problems = append(out.Problems, r.cfg.Kafka.Warnings()...)
+	}
+	if servers.Login != nil {
+		out.Problems = append(out.Problems, servers.Login.Problems(r.config.Status.HTTP, time.Now())...)
+	}
+	for prefix, sum := range map[string]*int64{
+		"cistern_mqtt_received_total": &out.Received, "cistern_mqtt_confirmed_total": &out.Confirmed, "cistern_mqtt_refused_total": &out.Refused,
+		"cistern_mqtt_qos0_dropped_total": &out.Lost, mqtt.ConnectsRefused: &out.ConnectsRefused,
+	} {
+		for _, name := range r.cfg.Metrics.ListMetricNames() { // there is one for each label value
+			if strings.HasPrefix(name, prefix) {
+				*sum += int64(r.cfg.Metrics.GetOrCreateCounter(name).Get())
+			}
+		}
+	}
+	return out
+}
+
+// Devices implements status.Gatherer.
+func (r *Reporter) Devices(filter string) *status.DeviceList {
+	servers := r.cfg.Servers()
+	if servers == nil {
+		return status.ListDevices(func(func(mqtt.Device) bool) {}, nil, filter)
+	}
+	return status.ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), filter)
+}
+
+// reportID returns status.Report.ID. Names are unique on a site, so a member with a new card keeps its row at the centre.
+func (c *Config) reportID() string {
+	if c.Site != nil && c.Site.ID() != "" {
+		return ShortID(c.Site.ID())
+	}
+	return c.InstanceID
+}
+
+// ShortID returns eight hex digits that follow from text.
+func ShortID(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return fmt.Sprintf("%x", sum[:4])
+}
+
+// trafficMeter finds the status.Traffic of a gateway.
+type trafficMeter struct {
+	mu              sync.Mutex
+	stored, drained status.CadenceMeter
+}
+
+func (m *trafficMeter) update(now time.Time, d *status.Document) status.Traffic {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	stored, drained := d.Counts()
+	return status.Traffic{Stored: m.stored.Update(now, stored), Drained: m.drained.Update(now, drained)}
+}

@@ -1,0 +1,80 @@
+package health
+
+import (
+	"context"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+const (
+	reportsTime  = 25 * time.Hour // retention of metadata.StatusStream
+	reportsBytes = 16 << 20
+	// storeMax is how long a report may wait until the journal takes it. Later it is left out.
+	storeMax = time.Second
+)
+
+// reportsWindow is the commit window, so that reports are written together with other records of their lane. It is a
+// variable for tests.
+var reportsWindow = 10 * time.Second
+
+var statusPartition = metadata.PartitionID{Stream: metadata.StatusStream}
+
+// store stores reports in the stream. It never waits for flash.
+func (r *Reports) store(ctx context.Context, now time.Time, all []report) {
+	c := metadata.DefaultStreamConfig(metadata.StatusStream)
+	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
+	c.RetentionTime, c.RetentionBytes, c.CommitWindow = reportsTime, reportsBytes, reportsWindow
+	err := r.cfg.Store.PutStream(c)
+	ctx, cancel := context.WithTimeout(ctx, storeMax)
+	defer cancel()
+	for _, one := range all {
+		record := batch.Record{Timestamp: now.UnixMilli(), Key: []byte(r.key(one.gateway)), Value: one.value}
+		if err == nil {
+			err = r.cfg.Records.Append(ctx, statusPartition, &record, nil, 0)
+		}
+	}
+	if err != nil {
+		r.unstored.Inc()
+		r.cfg.Logger.Debug("reports were not stored", "error", err)
+	}
+}
+
+// loadHistory adds the stored reports of the last day to the fleet.
+func (r *Reports) loadHistory(now time.Time) {
+	log := r.cfg.Store.Log(statusPartition)
+	if log == nil {
+		return
+	}
+	next := log.OffsetForTime(log.StartOffset(), now.Add(-24*time.Hour).UnixMilli())
+	var buf []byte
+	for next < log.HighWatermark() {
+		var err error
+		if buf, err = log.ReadPaced(next, buf[:0], 64<<10); err != nil || len(buf) == 0 {
+			return // a part of the plot is missing
+		}
+		for rest := buf; len(rest) > 0; {
+			var one []byte
+			if one, rest, err = batch.Next(rest); err != nil {
+				return
+			}
+			h, err := batch.ParseHeader(one)
+			if err != nil {
+				return
+			}
+			next = h.NextOffset()
+			r.addBatch(one)
+		}
+	}
+}
+
+// addBatch adds the reports in a batch to the fleet.
+func (r *Reports) addBatch(b []byte) {
+	for record, err := range batch.Records(b, batch.DecodedBytesMax) {
+		if err != nil {
+			return
+		}
+		r.fleet.Add(string(record.Key), record.Value, time.UnixMilli(record.Timestamp))
+	}
+}

@@ -1,0 +1,43 @@
+package health
+
+import (
+	"encoding/json"
+	"slices"
+
+	"cistern/gossip/base/incident"
+)
+
+// incidentsKey is the key in the store's State for the incidents of lastingKinds.
+const incidentsKey = "incidents"
+
+// lastingKinds are the incidents after which records may be lost or duplicated. Their warnings outlast a restart.
+var lastingKinds = []incident.Kind{incident.DiskDamage, incident.Duplicates}
+
+func (r *Reporter) storedIncidents() (all []incident.Incident) {
+	_ = json.Unmarshal(r.store.State().Get(incidentsKey), &all) // there may be none
+	return all
+}
+
+// saveIncidents stores the lasting incidents when there is a new kind. On a site, other replicas make up for a damaged disk.
+func (r *Reporter) saveIncidents() {
+	r.savingIncidents.Lock()
+	defer r.savingIncidents.Unlock()
+	lasting := slices.DeleteFunc(r.cfg.Incidents.All(), func(x incident.Incident) bool {
+		return !slices.Contains(lastingKinds, x.Kind) || x.Kind == incident.DiskDamage && r.cfg.Site != nil
+	})
+	if len(lasting) <= len(r.storedIncidents()) {
+		return
+	}
+	if b, err := json.Marshal(lasting); err == nil {
+		r.store.State().Put(incidentsKey, b) // with the next commit or the stop; the disk may be failing now
+	}
+}
+
+// DismissIncidents ends the warnings about lasting incidents. The error is that of the journal.
+func (r *Reporter) DismissIncidents() error {
+	r.savingIncidents.Lock()
+	defer r.savingIncidents.Unlock()
+	r.cfg.Incidents.Dismiss(lastingKinds...)
+	_, err := r.store.State().Drop(incidentsKey, func(string) bool { return true })
+	return err
+}

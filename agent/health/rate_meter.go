@@ -1,0 +1,39 @@
+package health
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	rateTime    = 30 * time.Second // over which a rate is the mean
+	rateSpacing = 2 * time.Second  // between two samples, at least
+)
+
+// rateMeter computes the rate of a counter from its values at several times. The zero value is ready.
+type rateMeter struct {
+	mu      sync.Mutex
+	samples []rateSample // oldest first
+}
+
+type rateSample struct {
+	at    time.Time
+	count int64
+}
+
+// update returns the mean rate in the last rateTime, given the counter's present value.
+func (m *rateMeter) update(now time.Time, count int64) (perSecond float64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= rateTime {
+		m.samples = m.samples[1:]
+	}
+	if n := len(m.samples); n == 0 || now.Sub(m.samples[n-1].at) >= rateSpacing {
+		m.samples = append(m.samples, rateSample{now, count})
+	}
+	first := m.samples[0]
+	if took := now.Sub(first.at).Seconds(); took > 0 {
+		return float64(max(0, count-first.count)) / took // the count falls when a source moves to another gateway
+	}
+	return 0
+}

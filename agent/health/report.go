@@ -1,0 +1,140 @@
+// Package health says how a gateway is. The [Reporter] gathers the state of all parts in one status.Document (gather.go), and
+// finds the warnings in it (warnings.go). It predicts when the disk is full (forecast.go).
+// It inspects the board, and shows the worst warning on its LED (board.go). [Reports]
+// sends a summary to the centre, and keeps the history of the site for the web page.
+//
+// It only reads from the other parts.
+package health
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/VictoriaMetrics/metrics"
+
+	login "cistern/agent/admin/basicauth"
+	"cistern/agent/config"
+	"cistern/agent/host/clock"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/status"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/downlink"
+	"cistern/bridge/drain"
+	"cistern/bridge/kafka/broker"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/retained"
+	"cistern/bridge/mqtt/session"
+	"cistern/firmware/board"
+	"cistern/gossip/base/incident"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/ingest"
+)
+
+// Config of a Reporter.
+type Config struct {
+	Incidents  *incident.Recorder
+	OpenError  func() string // see status.Document
+	AuditError func() string // see status.Document
+
+	File       *config.Config // the gateway's configuration
+	Version    string
+	InstanceID string    // of this data folder on this computer
+	Started    time.Time // of the process
+	Health     *status.Health
+	Metrics    *metrics.Set
+	Logger     *slog.Logger
+
+	Clock    *clock.Clock
+	Board    *board.Board
+	DataDisk board.Disk // with the data folder
+
+	Store          *segstore.Store
+	Records        *ingest.Accumulator // of Store, for the history
+	Flash          *share.Flash
+	Budget         *ingest.Budget // nil without a write budget
+	WriteBudget    int64          // bytes a day; 0 without a limit
+	WriteBudgetWhy string
+
+	Site     Site // nil for a gateway on its own
+	Outbox   Outbox
+	Poster   drain.Poster // nil without an uplink
+	Logins   *certs.Logins
+	Retained *retained.Index
+	Kafka    *broker.Server  // may be nil without a listener for Kafka clients
+	Servers  func() *Servers // nil until devices can connect
+
+	Settings   func() *status.SettingsState // nil without settings of the site
+	Downlink   func() *downlink.Status
+	LastUpdate func() update.Attempt // is nil if the gateway does not run from the Debian package
+}
+
+// Site is the site of a gateway. site.Site implements it, and has the documentation.
+type Site interface {
+	status.Gateways
+	ID() string
+	Agreed() *metadata.Image
+	Members() []status.Member
+	Describe(d *status.Document, addStreams func(*status.Document))
+}
+
+// Outbox is the way to the centre. centre.Outbox implements it, and has the documentation.
+type Outbox interface {
+	Describe(*status.Document)
+	LosesLarge() bool
+}
+
+// Servers are the parts that run while devices can connect.
+type Servers struct {
+	MQTT        *mqtt.Server
+	Sessions    *session.Durable
+	Login       *login.Guard // of the web page; nil if it has none
+	Sources     func() []status.Source
+	RefusedKept int64 // messages in metadata.RefusedStream
+}
+
+// Reporter makes the status of a gateway. It allows concurrent calls.
+type Reporter struct {
+	Reports *Reports
+
+	cfg        Config
+	config     *config.Config
+	store      *segstore.Store
+	health     *status.Health
+	warnings   status.Warner
+	lastBoard  atomic.Pointer[status.Board] // nil before the first report of the board
+	received   rateMeter                    // of messages from devices and external brokers
+	traffic    trafficMeter
+	forecaster forecaster
+
+	savingIncidents sync.Mutex
+}
+
+// New returns a Reporter.
+func New(c Config) *Reporter {
+	r := &Reporter{cfg: c, config: c.File, store: c.Store, health: c.Health}
+	r.Reports = newReports(&r.cfg, r.Status)
+	return r
+}
+
+// Start calls start for each part of the reporter. Each runs until its context ends.
+func (r *Reporter) Start(start func(name string, run func(context.Context) error)) {
+	r.cfg.Incidents.Restore(r.storedIncidents())
+	start("reports", r.Reports.run)
+	start("board", r.inspectBoard)
+}
+
+// Poll has to be called every few seconds. It updates the warnings and the LED, and has a report sent if they have changed.
+func (r *Reporter) Poll() {
+	r.saveIncidents()
+	d := r.Status()
+	r.cfg.Board.Show(patternOf(d.Health))
+	r.Reports.check(d)
+}
+
+// IsDrainStopped reports whether the drain had stopped for a partition in the last status.
+func (r *Reporter) IsDrainStopped() bool { return r.warnings.Stopped() }

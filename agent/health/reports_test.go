@@ -1,0 +1,186 @@
+package health
+
+import (
+	"encoding/json"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/VictoriaMetrics/metrics"
+
+	"cistern/agent/admin/tail"
+	"cistern/agent/config"
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/ingest"
+)
+
+// newReporter returns the reporter of a gateway with only a journal.
+func newReporter(t *testing.T) *Reporter {
+	t.Helper()
+	c := config.Default()
+	c.Gateway.Name = "g"
+	store, err := segstore.Open(segstore.Config{Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	records := ingest.New(ingest.Config{Store: store})
+	t.Cleanup(func() { records.Close(); store.Close() })
+	return New(Config{Incidents: new(incident.Recorder), File: &c, Store: store, Records: records, Metrics: metrics.NewSet()})
+}
+
+// TestSendsFor: the first gateway with an uplink sends the reports of gateways without one.
+func TestSendsFor(t *testing.T) {
+	for _, test := range []struct {
+		members string // name, state, uplink; * is this gateway
+		other   string // the uplink of the other gateway
+		want    bool
+	}{
+		{"*a:alive:up b:alive:down", "down", true},
+		{"*a:alive:up b:alive:up", "up", false},
+		{"a:alive:down *b:alive:up c:alive:up", "down", true},
+		{"a:alive:up *b:alive:up c:alive:none", "none", false},
+		{"a:dead:up *b:alive:up c:alive:none", "none", true},
+	} {
+		d := &status.Document{Site: &status.Site{}}
+		for _, text := range strings.Fields(test.members) {
+			name, isSelf := strings.CutPrefix(text, "*")
+			parts := strings.Split(name, ":")
+			m := status.Member{Name: parts[0], Self: isSelf, State: parts[1]}
+			m.Uplink = parts[2]
+			d.Site.Members = append(d.Site.Members, m)
+		}
+		if got := sendsFor(d, report{uplink: test.other}); got != test.want {
+			t.Errorf("%s, for one with uplink %s: got %v, want %v", test.members, test.other, got, test.want)
+		}
+	}
+}
+
+// A report is due after the interval, and at once when a warning begins or ends or the uplink comes up. Flapping ones cause
+// reportsPerMinute at most.
+func TestReportIsDue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := New(Config{File: new(config.Config), Metrics: metrics.NewSet()}).Reports
+		start := time.Now()
+		due := func(want time.Duration) {
+			t.Helper()
+			if !r.await(t.Context(), time.Hour) || time.Since(start) != want {
+				t.Errorf("a report is due after %s, want %s", time.Since(start), want)
+			}
+		}
+		d := &status.Document{}
+		flap := func() {
+			d.Health = append(d.Health, status.ActiveWarning{Warning: status.Warning{Code: "X"}})
+			r.check(d)
+		}
+		due(time.Hour)
+		d.Uplink.State = drain.UplinkConnecting
+		r.check(d)
+		due(2 * time.Hour)
+		d.Uplink.State = drain.UplinkUp
+		r.check(d)
+		due(2 * time.Hour)
+		r.check(d)
+		due(3 * time.Hour)
+		for range reportsPerMinute - 1 {
+			flap()
+			due(3 * time.Hour)
+		}
+		flap()
+		due(3 * time.Hour)
+		flap()
+		due(3*time.Hour + time.Minute)
+	})
+}
+
+// The centre shows a gateway as dead only if its report has the same ID as those of the gateways that miss it.
+func TestNewIDIsReported(t *testing.T) {
+	d := &status.Document{}
+	d.Uplink.State, d.Gateway.ID = drain.UplinkUp, "its own"
+	before := signsOf(d)
+	if d.Gateway.ID = "the site's"; signsOf(d) == before {
+		t.Error("a site that forms after the uplink is up makes no report due")
+	}
+}
+
+// The first record that waits in a paused drain is reported at once: until then all records are at the centre.
+func TestWaitingRecordIsReported(t *testing.T) {
+	idle, waiting := &status.Document{Streams: []status.Stream{{}}}, &status.Document{Streams: []status.Stream{{Backlog: status.Backlog{Records: 1}}}}
+	if signsOf(idle) != signsOf(waiting) {
+		t.Error("a backlog without a warning makes a report due")
+	}
+	for _, d := range []*status.Document{idle, waiting} {
+		d.Health = []status.ActiveWarning{{Warning: status.DrainPaused.Warning()}}
+	}
+	if signsOf(idle) == signsOf(waiting) {
+		t.Error("the first record of a paused drain makes no report due")
+	}
+}
+
+// The backlog of the last day is known again after a restart.
+func TestReportHistory(t *testing.T) {
+	window := reportsWindow
+	reportsWindow = 0
+	t.Cleanup(func() { reportsWindow = window })
+	a := newReporter(t)
+	now := time.Now()
+	for i := range 40 {
+		r := status.NewReport(&status.Document{Gateway: status.Gateway{Name: "g", Site: "default"}}, time.Minute)
+		r.Backlog.Records = int64(i)
+		value, err := json.Marshal(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		a.Reports.store(t.Context(), now.Add(time.Duration(i-39)*time.Minute), []report{{gateway: "g", uplink: "up", value: value}})
+		await.True(t, func() bool { return a.store.Log(statusPartition).HighWatermark() == int64(i)+1 }, "%d stored reports", i+1)
+	}
+	records, source := 0, tail.Source{Store: a.store, SiteStreams: func() []metadata.StreamConfig { return nil }}
+	err := source.Tail(t.Context(), status.TailQuery{Filter: "#", Beginning: true, Stream: metadata.StatusStream}, func(*status.TailRecord) error { records++; return nil })
+	if records != 40 || err != nil {
+		t.Errorf("a tail has %d reports, %v; want 40", records, err)
+	}
+	restarted := New(a.cfg).Reports
+	restarted.loadHistory(now)
+	h := restarted.fleet.History(now, "")
+	known := slices.DeleteFunc(h.Records, func(n *int64) bool { return n == nil })
+	if len(known) < 7 || *known[0] > 4 || *known[len(known)-1] < 34 {
+		t.Errorf("the history after a restart has %d points: %+v", len(known), h)
+	}
+}
+
+// agreedSite is a Site with nothing but its metadata.
+type agreedSite struct {
+	Site
+	image *metadata.Image
+}
+
+func (s agreedSite) ID() string              { return "site" }
+func (s agreedSite) Agreed() *metadata.Image { return s.image }
+
+// A removed gateway may still answer as a member. Its reports are left out, and one that was under way cancels no tombstone.
+func TestRemovedGatewayStaysRemoved(t *testing.T) {
+	image := metadata.NewImage()
+	image.Members[1], image.Members[2] = metadata.Member{ID: 1, Name: "g0"}, metadata.Member{ID: 2, Name: "g1"}
+	file := new(config.Config)
+	file.Gateway.Name = "g0"
+	r := New(Config{File: file, Metrics: metrics.NewSet(), Site: agreedSite{image: image}}).Reports
+	g1 := &status.Report{Gateway: "g1", ID: ShortID("site")}
+	r.noteMembers()
+	if r.isRemoved(g1) || r.isRemoved(&status.Report{Gateway: "not joined yet"}) {
+		t.Error("a member or a new gateway counts as removed")
+	}
+	delete(image.Members, 2)
+	r.noteMembers()
+	key := status.ReportKey("", g1.Gateway, g1.ID)
+	r.notePosted(report{gateway: g1.Gateway, id: g1.ID}, key)
+	if !r.isRemoved(g1) || r.removed[key] != removedTombstones {
+		t.Errorf("removed: %t, with %d tombstones to send; want true and %d", r.isRemoved(g1), r.removed[key], removedTombstones)
+	}
+}

@@ -1,0 +1,63 @@
+package health
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	page "cistern/agent/admin/webui"
+	"cistern/agent/fleet"
+	"cistern/agent/status"
+)
+
+var _ page.Source = (*Reports)(nil)
+
+// Interval returns the interval that reports announce.
+func (r *Reports) Interval() time.Duration { return cmp.Or(r.cfg.File.Status.Report, reportDefault) }
+
+// View implements page.Source: the gateways of the site, with their states from gossip and their present reports.
+func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
+	r.collecting.Lock()
+	isOld := time.Since(r.collected) > reportAgeMax
+	r.collecting.Unlock()
+	if isOld {
+		r.collect(ctx, r.status(), r.Interval())
+	}
+	now, self := time.Now(), &r.cfg.File.Gateway
+	reported := r.fleet.Gateways(now, self.Site)
+	for i := range reported {
+		if g := &reported[i]; g.SeenSeconds > silentAfter.Seconds() {
+			g.State = fleet.Silent
+		}
+	}
+	members, isFormed := []status.Member{{Name: self.Name, Self: true}}, false
+	if s := r.cfg.Site; s != nil {
+		members, isFormed = s.Members(), s.ID() != ""
+	}
+	v := fleet.NewView(now, self.Site, fleet.Members(self.Site, members, isFormed, reported))
+	v.Gateway = self.Name
+	for i := range v.Problems {
+		if p := &v.Problems[i]; r.cfg.LastUpdate != nil && strings.HasPrefix(p.Command, "cistern ") {
+			p.Command = "sudo " + p.Command // only root may use the service of the package
+		}
+	}
+	return v, nil
+}
+
+// lastOfAbsent returns status.Document.LastReports. site may be nil.
+func (r *Reports) lastOfAbsent(site *status.Site) (all []*status.Report) {
+	absent := site.Names(func(m *status.Member) bool { return m.IsDead() || m.State == status.MemberLeft })
+	for _, g := range r.fleet.Gateways(time.Now(), "") {
+		if slices.Contains(absent, g.Name) {
+			all = append(all, g.Report)
+		}
+	}
+	return all
+}
+
+// History implements page.Source.
+func (r *Reports) History(context.Context, string) (fleet.History, error) {
+	return r.fleet.History(time.Now(), ""), nil
+}

@@ -1,0 +1,66 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"cistern/agent/config"
+	"cistern/agent/host/clock"
+	"cistern/agent/status"
+)
+
+// warn updates all warnings, and adds the active ones to the status. Package status says how to add one.
+func (r *Reporter) warn(d *status.Document) {
+	h := r.health
+	r.warnOfGateway(d)
+	h.Update(status.UplinkLosesLarge, r.cfg.Outbox.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
+	if servers := r.cfg.Servers(); servers != nil {
+		problem := servers.Sessions.Problem()
+		h.Update(status.SessionsNotKept, problem != "", "%s", problem)
+	}
+	problem := r.cfg.Retained.Problem()
+	h.Update(status.RetainedNotKept, problem != "", "%s", problem)
+	status.WarnOfBoard(h, d)
+	if r.cfg.LastUpdate != nil {
+		status.WarnOfUpdate(h, r.cfg.LastUpdate())
+	}
+	status.WarnOfSettings(h, d.Settings)
+	status.WarnOfDownlink(h, d)
+	status.WarnOfDevices(h, &d.MQTT)
+	d.Health = h.Active()
+}
+
+// warnOfGateway updates the warnings about flash, the clock, the drain, the site and the sources.
+func (r *Reporter) warnOfGateway(d *status.Document) {
+	h, s := r.health, &d.Storage
+	h.Update(status.StoreLatched, s.Latched, "%s", s.LatchCause)
+	h.Update(status.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))
+	h.Update(status.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
+	zone := ZoneWarning(&r.config.Uplink)
+	h.Update(status.TimeZoneUnknown, zone != "", "%s", zone)
+	r.warnings.Warn(h, d)
+	r.checkDisk(d)
+	noInput, loop := InputWarning(r.config), ""
+	for _, src := range d.Sources {
+		loop = cmp.Or(loop, src.Loop)
+		if !src.Connected && src.Error != "" {
+			noInput = src.Error
+		}
+		for _, s := range src.Subscriptions {
+			if s.Error != "" {
+				noInput = fmt.Sprintf("%s, topic %q: %s", src.URL, s.Filter, s.Error)
+			}
+		}
+	}
+	h.Update(status.SourceDown, noInput != "", "%s", noInput)
+	h.Update(status.SourceLoop, loop != "", "%s", loop)
+}
+
+// InputWarning returns a warning if no records can come in. A gateway of a site gets those of other gateways.
+func InputWarning(c *config.Config) string {
+	if len(c.MQTT.Listeners)+len(c.MQTT.Sources) > 0 || c.IsSite() {
+		return ""
+	}
+	return "there is neither a listener nor an [[mqtt.source]]: no records come in"
+}

@@ -1,0 +1,64 @@
+package listen
+
+import (
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"cistern/agent/config"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/bridge/mqtt/mosquittotest"
+)
+
+func TestServiceLeavesPortsToOthers(t *testing.T) {
+	root := t.TempDir()
+	t.Setenv(update.RootEnv, root)
+	t.Setenv("INVOCATION_ID", "1")
+	t.Setenv("NOTIFY_SOCKET", "/nowhere")
+	put := func(name, text string) {
+		path := filepath.Join(root, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := config.Default()
+	other := mosquittotest.Start(t, "") // any process but this one
+	_, port, _ := net.SplitHostPort(other.Address)
+	c.Gateway.Data, c.MQTT.Listeners[0].Address = root, ":"+port
+	start := func(when, boot string, wantsTry, wantsLeft bool) {
+		t.Helper()
+		put("proc/sys/kernel/random/boot_id", boot+"\n")
+		hasTried := false
+		err := Guard(&c, func() error { hasTried = true; return errors.Join(Try(&c, false)...) })
+		if hasTried != wantsTry || LeavesPort(err) != wantsLeft {
+			t.Errorf("%s: has tried the port: %t; error %v", when, hasTried, err)
+		}
+	}
+	start("beside another program", "1", true, true)
+	other.Stop(syscall.SIGKILL)
+	start("at the next boot", "2", false, true)
+	start("at the boot after that", "3", false, true)
+	start("by an operator", "3", true, false)
+	start("at a boot after a good start", "4", true, false)
+
+	put("etc/systemd/system/multi-user.target.wants/mosquitto.service", "")
+	put("etc/mosquitto/mosquitto.conf", "listener 1\n")
+	start("beside a Mosquitto with another port", "4", true, false)
+	put("etc/mosquitto/mosquitto.conf", "listener "+port+"\n")
+	start("beside an enabled Mosquitto", "4", false, true)
+	t.Setenv("NOTIFY_SOCKET", "")
+	start("by hand", "4", true, false)
+
+	t.Setenv("NOTIFY_SOCKET", "/nowhere")
+	put("witness", "")
+	start("in use, beside an enabled Mosquitto", "4", true, false)
+	c.MQTT.Listeners[0].Address = mosquittotest.Start(t, "").Address
+	start("in use, beside another program", "4", true, false)
+	start("in use, at the next boot", "5", true, false)
+	put(TakenFile, "")
+	start("after import-mosquitto --undo", "5", true, true)
+	start("at the boot after that", "6", false, true)
+}

@@ -1,0 +1,28 @@
+package privdrop
+
+import (
+	"os"
+	"os/user"
+	"strconv"
+
+	"cistern/gossip/base/sys"
+)
+
+// Of returns the owner of a file or folder.
+func Of(path string) (uid int, ok bool) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0, false
+	}
+	s, ok := sys.StatOf(info)
+	return s.UID, ok
+}
+
+// Name returns the name of a user, or the number if there is no name.
+func Name(uid int) string {
+	number := strconv.Itoa(uid)
+	if u, err := user.LookupId(number); err == nil {
+		return u.Username
+	}
+	return number
+}

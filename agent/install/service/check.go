@@ -1,0 +1,247 @@
+package service
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/agent/host/listen"
+	owner "cistern/agent/host/privdrop"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/sys"
+)
+
+// Check is agent.CheckStart for the service: with the rights of its user, and in the sandbox of its unit. It needs root, or
+// the service's user.
+func (s *Service) Check(c config.Config) (running bool, errs []error) { return s.check(c, "") }
+
+// check is Check without the files in the folder staged, which Install shares with the service's user.
+func (s *Service) check(c config.Config, staged string) (running bool, errs []error) {
+	defer owner.Restore()()
+	if err := s.Owner().EnterDir(c.Gateway.Data); err != nil {
+		return false, []error{err}
+	}
+	for _, f := range c.Files() {
+		if staged == "" || !isBelow(f.Path, staged) {
+			errs = append(errs, s.checkFile(&c, f))
+		}
+	}
+	errs = append(errs, s.checkFolder("data in [gateway]", c.Gateway.Data))
+	if c.Status.Socket != "" {
+		errs = append(errs, s.checkFolder("socket in [status]", filepath.Dir(c.Status.Socket)))
+	}
+	running, others := agent.CheckStart(c)
+	if uid, exists := owner.Of(c.Gateway.Data); !exists || uid != s.uid { // systemd changes that, or checkFolder has the fix
+		others = slices.DeleteFunc(others, func(err error) bool {
+			_, isFile := errors.AsType[*fs.PathError](err)
+			return isFile && errors.Is(err, fs.ErrPermission)
+		})
+	}
+	errs = slices.Concat(errs, s.checkLowPorts(&c), s.explainMosquitto(&c, others))
+	return running, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+}
+
+// explainMosquitto returns errs with one error for all ports of a Mosquitto, also of one that only starts at the next boot.
+func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error) {
+	enabled := listen.CheckMosquitto(s.root, c)
+	var running error
+	for _, err := range errs {
+		start, isStart := errors.AsType[*config.StartError](err)
+		if !isStart || !errors.Is(err, listen.ErrPortTaken) || !strings.Contains(err.Error(), "mosquitto") {
+			all = append(all, err)
+			continue
+		}
+		start.Cure, running = listen.MosquittoCure, cmp.Or(running, err)
+	}
+	return append(all, cmp.Or(running, enabled))
+}
+
+// checkFile returns an error if the service can't read a file.
+func (s *Service) checkFile(c *config.Config, f config.File) error {
+	path, _ := filepath.Abs(f.Path)
+	group, quoted := sys.GroupName(s.gid), sys.ShellQuote(path)
+	cure := fmt.Sprintf("`sudo install -g %s -m 640 %s %s/`, and name this copy", group, quoted, s.Folder)
+	problem := s.findBarrier(path)
+	if problem == "" && sys.CheckRead(path) != nil {
+		problem = "the user " + s.User + " may not read it"
+	}
+	if problem == "" {
+		return nil
+	}
+	switch {
+	case isBelow(path, c.Gateway.Data): // it may be a link, so root must not be told to copy it
+		cure = "remove it, and send the file again with `cistern config set`"
+	case filepath.Dir(resolve(path)) == s.Folder:
+		cure = fmt.Sprintf("`sudo chown root:%s %s && sudo chmod 640 %[2]s`", group, quoted)
+	}
+	return &config.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Cure: cure}
+}
+
+// findBarrier returns the reason why the service can't reach a path, or "".
+func (s *Service) findBarrier(path string) string {
+	for _, p := range []string{path, resolve(path)} {
+		if folder, setting := s.findHidden(p); folder != "" {
+			return fmt.Sprintf("its sandbox hides %s (%s)", folder, setting)
+		}
+		closed := ""
+		for dir := filepath.Dir(p); dir != filepath.Dir(dir) && !canEnter(dir); dir = filepath.Dir(dir) {
+			if exists(dir) {
+				closed = dir
+			}
+		}
+		if closed != "" {
+			return fmt.Sprintf("the user %s may not enter %s", s.User, closed)
+		}
+	}
+	return ""
+}
+
+// findHidden returns the folder in which the sandbox hides path, and the unit's setting for that folder. Both are "" for a visible path.
+func (s *Service) findHidden(path string) (folder, setting string) {
+	if s.isListed(path, "BindPaths", "BindReadOnlyPaths") {
+		return "", ""
+	}
+	for setting, folders := range map[string][]string{"ProtectHome": {"/home", "/root", "/run/user"}, "PrivateTmp": {"/tmp", "/var/tmp"}} {
+		for _, folder := range folders {
+			if (s.unit.isOn(setting) || s.unit.last(setting) == "tmpfs") && isBelow(path, s.Path(folder)) {
+				return folder, setting
+			}
+		}
+	}
+	return "", ""
+}
+
+// isListed reports whether one of these settings of the unit has path, or a folder above it.
+func (s *Service) isListed(path string, settings ...string) bool {
+	bases := map[string]string{"StateDirectory": "/var/lib/", "RuntimeDirectory": "/run/"}
+	for _, setting := range settings {
+		for _, word := range s.unit[setting] {
+			parts := strings.Split(strings.TrimLeft(word, "-+"), ":") // a bind mount may be SOURCE:TARGET
+			folder := s.Path(bases[setting] + parts[min(1, len(parts)-1)])
+			if isBelow(path, folder) || isBelow(path, resolve(folder)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// checkFolder returns an error if the service can't write to a folder.
+func (s *Service) checkFolder(key, dir string) error {
+	dir, _ = filepath.Abs(dir)
+	if s.isListed(resolve(dir), "StateDirectory", "RuntimeDirectory") { // systemd makes these, and sets their owner
+		if s.HasSystemd() || !exists(dir) {
+			return nil
+		}
+	}
+	fail := func(problem, cure string) error {
+		return &config.StartError{Key: key, Err: fmt.Errorf("the service can't write to %s: %s", dir, problem), Cure: cure}
+	}
+	if problem := s.findBarrier(dir); problem != "" {
+		return fail(problem, "name a folder in another place, such as "+config.PackageData)
+	}
+	var problems, cures []string
+	existing := dir
+	for !exists(existing) {
+		existing = filepath.Dir(existing)
+	}
+	isReadOnly := s.unit.last("ProtectSystem") == "strict" && !s.isListed(resolve(dir), "ReadWritePaths", "BindPaths", "StateDirectory", "RuntimeDirectory")
+	quoted := sys.ShellQuote(dir)
+	if sys.CheckCreate(existing) != nil || isReadOnly && existing != dir {
+		problems = append(problems, "it has to exist, and to belong to the user "+s.User)
+		cures = append(cures, fmt.Sprintf("sudo mkdir -p %s && sudo chown -R %s: %[1]s", quoted, s.User))
+	} else if lock := filepath.Join(dir, "lock"); exists(lock) && sys.CheckWrite(lock) != nil {
+		problems = append(problems, "its files belong to another user than "+s.User)
+		cures = append(cures, fmt.Sprintf("sudo chown -R %s: %s", s.User, quoted))
+	}
+	if isReadOnly {
+		problems = append(problems, "it is read-only in the sandbox (ProtectSystem)")
+		cures = append(cures, dropInCommand(filepath.Base(dir)+"-folder.conf", "[Service]\nReadWritePaths="+dir+"\n"))
+	}
+	if len(problems) == 0 {
+		return nil
+	}
+	return fail(strings.Join(problems, "; "), "`"+strings.Join(cures, " && ")+"`")
+}
+
+const dropInFolder = "/etc/systemd/system/" + Unit + ".d"
+
+// dropInCommand returns a command that adds a drop-in to the unit.
+func dropInCommand(name, text string) string {
+	return fmt.Sprintf("sudo mkdir -p %s && printf '%s' | sudo tee -a %[1]s/%[3]s && sudo systemctl daemon-reload",
+		dropInFolder, strings.ReplaceAll(text, "\n", `\n`), name)
+}
+
+// The drop-in for ports below 1024. In a user namespace the capability would have no effect.
+const (
+	lowPortsFile = "low-ports.conf"
+	lowPorts     = "[Service]\nPrivateUsers=no\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n"
+)
+
+var errLowPort = errors.New("the service may not open such a low port")
+
+// checkLowPorts returns an error for each port that only root may open, unless the unit allows that.
+func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
+	if s.uid == 0 || slices.Contains(s.unit["AmbientCapabilities"], "CAP_NET_BIND_SERVICE") && !s.unit.isOn("PrivateUsers") {
+		return nil
+	}
+	first := 1024
+	if text, err := os.ReadFile(s.Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")); err == nil {
+		first, _ = strconv.Atoi(strings.TrimSpace(string(text)))
+	}
+	for _, a := range listen.Addresses(c) {
+		_, port, _ := net.SplitHostPort(a.HostPort)
+		if n, _ := strconv.Atoi(port); n > 0 && n < first {
+			errs = append(errs, &config.StartError{Key: a.Key, Err: fmt.Errorf("%s: %w", a.HostPort, errLowPort),
+				Cure: fmt.Sprintf("write a port from %d on, or allow it: `%s`", first, dropInCommand(lowPortsFile, lowPorts))})
+		}
+	}
+	return errs
+}
+
+// allowLowPorts adds or removes the drop-in for ports below 1024.
+func (s *Service) allowLowPorts(allow bool) error {
+	path := s.Path(dropInFolder + "/" + lowPortsFile)
+	err := os.RemoveAll(path)
+	if allow {
+		err = errors.Join(atomicfile.MkdirAll(filepath.Dir(path), 0o755), atomicfile.WriteBytes(path, []byte(lowPorts)), os.Chmod(path, 0o644))
+	}
+	if err == nil && s.HasSystemd() {
+		_, err = s.Systemctl("daemon-reload")
+	}
+	return err
+}
+
+// resolve returns a path without links. Its end need not exist. It only reads names, so root may do it.
+func resolve(path string) string {
+	if real, err := owner.AsRoot(func() (string, error) { return filepath.EvalSymlinks(path) }); err == nil {
+		return real
+	}
+	if path == filepath.Dir(path) {
+		return path
+	}
+	return filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+// isBelow reports whether path is a folder, or in it.
+func isBelow(path, folder string) bool {
+	relative, err := filepath.Rel(folder, path)
+	return err == nil && filepath.IsLocal(relative)
+}
+
+// canEnter reports whether this process may look up names in a directory.
+func canEnter(dir string) bool { return exists(dir + "/.") }

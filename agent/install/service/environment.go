@@ -1,0 +1,83 @@
+package service
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	owner "cistern/agent/host/privdrop"
+	update "cistern/agent/rollout/upgrade"
+)
+
+// commandVariables are the environment variables that the commands themselves, or the programs that they start, need.
+var commandVariables = []string{
+	"PATH", "HOME", "USER", "SUDO_USER", "SUDO_UID", "XDG_CONFIG_HOME", "TMPDIR", "TZ", "LANG", "LC_ALL", "TERM", "NO_COLOR", "EDITOR", "VISUAL",
+	"CISTERN_GATEWAY", "CISTERN_KEY_FILE", "CISTERN_OPERATOR_KEY", update.RootEnv,
+	"INVOCATION_ID", "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC",
+}
+
+// UseEnvironment replaces root's environment by the service's: Environment= and EnvironmentFile= of its unit. So a check sees what
+// the service would, and the site config, which the service can write, can't refer to a secret of the administrator. Only
+// commandVariables stay. It does nothing unless root runs this process, and must be called with root's permissions.
+//
+// It returns owner.ErrNotRootOnly if another user can change an EnvironmentFile=, since root's child processes get these variables.
+func (s *Service) UseEnvironment() error {
+	if !owner.IsRoot() || s.uid == 0 {
+		return nil
+	}
+	assignments := slices.Clone(s.unit["Environment"])
+	for _, word := range s.unit["EnvironmentFile"] {
+		path, isOptional := strings.CutPrefix(word, "-")
+		more, err := readEnvironmentFile(s.Path(path))
+		if isOptional && errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return fmt.Errorf("EnvironmentFile= of %s: %w", Unit, err)
+		}
+		assignments = append(assignments, more...)
+	}
+	for _, assignment := range os.Environ() {
+		if name, _, _ := strings.Cut(assignment, "="); !slices.Contains(commandVariables, name) {
+			_ = os.Unsetenv(name) // can't fail on Linux
+		}
+	}
+	for _, assignment := range assignments {
+		if name, value, _ := strings.Cut(assignment, "="); !slices.Contains(commandVariables, name) {
+			_ = os.Setenv(name, value) // systemd also ignores invalid names
+		}
+	}
+	return nil
+}
+
+// EnvironmentFiles returns the paths in EnvironmentFile= of the unit.
+func (s *Service) EnvironmentFiles() (paths []string) {
+	for _, word := range s.unit["EnvironmentFile"] {
+		paths = append(paths, s.Path(strings.TrimPrefix(word, "-")))
+	}
+	return paths
+}
+
+// An assignment in an EnvironmentFile=, and the escapes in its value: see systemd.exec(5).
+var (
+	fileAssignment = regexp.MustCompile(`(?ms)^[ \t]*(\w+)[ \t]*=[ \t]*(?:'([^']*)'|"((?:[^"\\]|\\.)*)"|((?:[^\n\\]|\\.)*))`)
+	quotedEscape   = regexp.MustCompile("\\\\(?:\n|([\"\\\\`$]))")
+	bareEscape     = regexp.MustCompile(`\\(?:\n|(.))`)
+)
+
+// readEnvironmentFile returns the assignments of a file, each as NAME=VALUE.
+func readEnvironmentFile(path string) (assignments []string, err error) {
+	if err := owner.CheckRootOnly(path); err != nil {
+		return nil, err
+	}
+	text, err := os.ReadFile(path)
+	for _, m := range fileAssignment.FindAllStringSubmatch(string(text), -1) {
+		name, singleQuoted, doubleQuoted, bare := m[1], m[2], m[3], strings.TrimSpace(m[4])
+		assignments = append(assignments, name+"="+singleQuoted+quotedEscape.ReplaceAllString(doubleQuoted, "$1")+bareEscape.ReplaceAllString(bare, "$1"))
+	}
+	return assignments, err
+}

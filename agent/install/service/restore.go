@@ -1,0 +1,117 @@
+package service
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/agent/install/mosquitto"
+	"cistern/gossip/base/human"
+)
+
+// RestoreMosquitto undoes ReplaceMosquitto. Later changes of the configuration stay: the gateway then runs without the
+// Mosquitto's ports, so that it drains its records and stays in its site. If the Mosquitto does not start, the gateway keeps its place.
+func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
+	r := new(Report)
+	var kept record
+	if err := s.Kept(takeoverState, &kept); errors.Is(err, fs.ErrNotExist) || kept.IsUndone {
+		r.done("Nothing to undo: `cistern import-mosquitto --install` has not put the gateway in the place of a Mosquitto.")
+		return r, nil
+	} else if err != nil {
+		return nil, err
+	}
+	text, err := ReadFile(s.Folder, config.MainFile)
+	if err != nil {
+		return nil, err
+	}
+	beside, err := kept.without(text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", s.ConfigFile(), err)
+	}
+	backlog, isRunning := s.backlog(ctx)
+	if err := s.startMosquitto(ctx, r, isRunning); err != nil {
+		return nil, err
+	}
+	restoresAll := kept.RestoresAll && bytes.Equal(text, kept.Text)
+	if err := s.restoreFiles(r, restoresAll, beside); err != nil {
+		return nil, err
+	}
+	kept.IsUndone = true
+	if err := s.Keep(takeoverState, kept); err != nil {
+		return nil, err
+	}
+	c, _ := s.Load()
+	_ = s.removeData(filepath.Join(c.Gateway.Data, agent.SeedFile))
+	s.leavePorts(&c)
+	fate := "They are sent when it runs with an uplink; `cistern export` writes them to files."
+	if s.HasSystemd() && (kept.WasRunning || !restoresAll) {
+		if err := s.Restart(ctx, 0); err != nil && !errors.Is(err, ErrWaiting) {
+			r.step("Start the gateway: %v", err)
+		} else if r.done("The gateway runs beside it."); c.Uplink.Centre() != config.CentreNone {
+			fate = "It keeps sending them."
+		}
+	}
+	r.done("The gateway's records stay in %s. Waiting for the centre: %s. %s", c.Gateway.Data, backlog, fate)
+	r.done("The Mosquitto has the users that it had when it was stopped, and with persistence the retained messages of that time.")
+	return r, nil
+}
+
+// backlog returns the number of undrained records in words, and whether the gateway answers.
+func (s *Service) backlog(ctx context.Context) (records string, isRunning bool) {
+	if client, err := s.Client(); err == nil {
+		if d, err := client.Status(ctx); err == nil {
+			return human.Plural(d.BacklogTotal().Records, "record"), true
+		}
+	}
+	return "an unknown number", false
+}
+
+// startMosquitto stops the gateway, and starts and enables the Mosquitto.
+func (s *Service) startMosquitto(ctx context.Context, r *Report, isRunning bool) error {
+	u, err := readUnit(s.root, mosquitto.Unit)
+	if err != nil {
+		return err
+	}
+	if s.HasSystemd() {
+		if err := s.Stop(); err != nil {
+			return err
+		}
+	} else if isRunning {
+		r.step("End the gateway: this command can't, since systemd is not running.")
+	}
+	if !s.HasSystemd() || len(u) == 0 {
+		if mosquitto.Find(s.Path(mosquitto.ConfigFile)).PID == 0 {
+			r.step("Start the Mosquitto as before, for example: `sudo mosquitto -d -c %s`.", mosquitto.ConfigFile)
+		}
+		_ = s.setEnabled(mosquitto.Unit, true) // for a later boot with systemd
+		return nil
+	}
+	_, _ = s.Systemctl("reset-failed", mosquitto.Unit)
+	if _, err := s.Systemctl("enable", "--now", mosquitto.Unit); err != nil {
+		_, _ = s.Systemctl("disable", "--now", mosquitto.Unit)
+		return errors.Join(fmt.Errorf("the Mosquitto has not started, so the gateway keeps its place: %w", err), s.Restart(ctx, sitePatience))
+	}
+	r.done("The Mosquitto runs again, and starts at boot.")
+	return nil
+}
+
+// restoreFiles puts back all files, or else writes a configuration that can run beside the Mosquitto.
+func (s *Service) restoreFiles(r *Report, restoresAll bool, beside []byte) error {
+	if restoresAll {
+		r.done("The files in %s are as before.", s.Folder)
+		return s.Undo(takeoverFiles)
+	}
+	folder, err := os.OpenRoot(s.Folder)
+	if err != nil {
+		return err
+	}
+	defer folder.Close()
+	r.done("The Mosquitto's listeners and bridges are removed from %s. The rest stays.", s.ConfigFile())
+	return errors.Join(s.writeFiles(folder, []keptFile{{config.MainFile, true, beside, 0o644, 0, s.gid}}), s.Forget(takeoverFiles))
+}

@@ -1,0 +1,251 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"cistern/agent/config"
+	"cistern/agent/host/listen"
+	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/process"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/status"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/retry"
+)
+
+// Unit is the name of the service.
+const Unit = "cistern.service"
+
+// Errors that callers turn into a next step for the operator.
+var (
+	ErrNoPackage = errors.New("the package cistern is not installed on this computer")
+	ErrNoSystemd = errors.New("systemd is not running")
+	ErrWaiting   = errors.New("the gateway waits for its site")
+)
+
+// Service is the installed service.
+type Service struct {
+	Folder string // /etc/cistern
+	User   string // that the service runs as
+
+	root     string // "/", except in tests
+	unit     unit
+	uid, gid int
+	groups   []int
+
+	hasSystemd bool // it has answered
+}
+
+// Find returns the installed service, or ErrNoPackage. Any user may call it. Tests name another root folder with the
+// environment variable update.RootEnv.
+func Find() (*Service, error) {
+	s := &Service{root: cmp.Or(os.Getenv(update.RootEnv), "/")}
+	s.Folder = s.Path(config.PackageFolder)
+	var err error
+	// Only root may be able to read a drop-in.
+	if s.unit, err = owner.AsRoot(func() (unit, error) { return readUnit(s.root, Unit) }); err != nil {
+		return nil, err
+	}
+	if _, err := os.Stat(s.Folder); len(s.unit) == 0 || err != nil {
+		return nil, ErrNoPackage
+	}
+	s.User = cmp.Or(s.unit.last("User"), "root")
+	u, err := user.Lookup(s.User)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrNoPackage, err)
+	}
+	s.uid, _ = strconv.Atoi(u.Uid)
+	s.gid, _ = strconv.Atoi(u.Gid)
+	if g, err := user.LookupGroup(s.unit.last("Group")); err == nil {
+		s.gid, _ = strconv.Atoi(g.Gid)
+	}
+	ids, _ := u.GroupIds()
+	for _, name := range s.unit["SupplementaryGroups"] {
+		if g, err := user.LookupGroup(name); err == nil {
+			ids = append(ids, g.Gid)
+		}
+	}
+	for _, id := range ids {
+		if gid, err := strconv.Atoi(id); err == nil {
+			s.groups = append(s.groups, gid)
+		}
+	}
+	return s, nil
+}
+
+// Owner returns the service's user, with the groups that the unit gives it.
+func (s *Service) Owner() *owner.User { return &owner.User{UID: s.uid, GID: s.gid, Groups: s.groups} }
+
+// AsUser calls f with the permissions of the service's user, if root runs this process: see owner.User.Do. Every use of the data
+// directory has to be in such a call.
+func (s *Service) AsUser(f func() error) error { return s.Owner().Do(f) }
+
+// removeData removes a file from the data directory, if it is there.
+func (s *Service) removeData(path string) error {
+	return s.AsUser(func() error { return os.RemoveAll(path) })
+}
+
+// Path returns the path of a file of the system, such as /etc/mosquitto. It differs only in tests.
+func (s *Service) Path(path string) string { return filepath.Join(s.root, path) }
+
+// ConfigFile returns the path of the service's cistern.toml.
+func (s *Service) ConfigFile() string { return filepath.Join(s.Folder, config.MainFile) }
+
+// Load reads the service's configuration with its overlay.
+func (s *Service) Load() (config.Config, error) {
+	return config.Load(s.ConfigFile(), config.DefaultOverlay(s.ConfigFile()))
+}
+
+// Client returns a client for the running gateway. It also works if the configuration has errors.
+func (s *Service) Client() (*status.Client, error) {
+	c, err := s.Load()
+	if c.Gateway.Data == "" {
+		return nil, err
+	}
+	socket, err := c.SocketPath()
+	return status.NewClient(socket), err
+}
+
+// HasSystemd reports whether systemd runs on this computer, and systemctl reaches it. In a chroot it does not.
+func (s *Service) HasSystemd() bool {
+	if !s.hasSystemd && exists(s.Path("/run/systemd/system")) {
+		out, _ := s.Systemctl("show", "--property=ActiveState", Unit)
+		s.hasSystemd = strings.Contains(out, "ActiveState=")
+	}
+	return s.hasSystemd
+}
+
+// Systemctl runs systemctl, and returns its output. Without a running systemd only enable, disable and is-enabled work.
+func (s *Service) Systemctl(args ...string) (string, error) {
+	out, err := owner.AsRoot(exec.Command("systemctl", args...).CombinedOutput)
+	text := strings.TrimSpace(string(out))
+	if err != nil {
+		return text, fmt.Errorf("systemctl %s: %s", strings.Join(args, " "), cmp.Or(text, err.Error()))
+	}
+	return text, nil
+}
+
+// setEnabled enables or disables a unit. Without a running systemd, systemctl may be missing or a stand-in. So it also changes
+// the unit's link itself then.
+func (s *Service) setEnabled(unit string, isEnabled bool) error {
+	_, err := s.Systemctl(map[bool]string{true: "enable", false: "disable"}[isEnabled], unit)
+	if s.HasSystemd() {
+		return err
+	}
+	link := s.Path("/etc/systemd/system/multi-user.target.wants/" + unit)
+	if !isEnabled {
+		return os.RemoveAll(link)
+	}
+	if file := s.Path("/lib/systemd/system/" + unit); exists(file) && !exists(link) {
+		return errors.Join(atomicfile.MkdirAll(filepath.Dir(link), 0o755), os.Symlink(file, link))
+	}
+	return nil
+}
+
+// State is the state of a unit.
+type State struct {
+	Active   string // such as active, activating, inactive or failed; "" without systemd
+	HasEnded bool   // it has failed, and systemd may be about to start it again
+	PID      int    // 0 without a process
+	Reason   string // of the last failed start, as the gateway has reported it; may have several lines
+}
+
+// State returns the state of a unit. Any user may call it.
+func (s *Service) State(unit string) (state State) {
+	if !s.HasSystemd() {
+		return state
+	}
+	out, _ := s.Systemctl("show", "--property=ActiveState,SubState,MainPID,StatusText", unit)
+	values := map[string]string{}
+	for line := range strings.SplitSeq(out, "\n") {
+		key, value, _ := strings.Cut(line, "=")
+		values[key] = value
+	}
+	state.Active, state.Reason = values["ActiveState"], strings.ReplaceAll(values["StatusText"], process.StatusLineBreak, "\n")
+	state.HasEnded = state.Active == "failed" || values["SubState"] == "auto-restart"
+	state.PID, _ = strconv.Atoi(values["MainPID"])
+	return state
+}
+
+const (
+	pollInterval = 100 * time.Millisecond
+	answerMax    = 5 * time.Minute // for opening the journal on a slow card
+)
+
+// Restart enables the service, starts or restarts it, and waits until devices can connect. A gateway of a site needs the
+// other gateways for that: if it has answered for the time patience, Restart returns ErrWaiting, and the gateway keeps running.
+// If the gateway ends, the error has its reason. Without systemd Restart only enables the service, and returns ErrNoSystemd:
+// StartByHand is the next step then.
+func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
+	err := s.setEnabled(Unit, true)
+	if !s.HasSystemd() {
+		return ErrNoSystemd
+	}
+	if err != nil {
+		return err
+	}
+	if err := s.Stop(); err != nil {
+		return err
+	}
+	if c, _ := s.Load(); c.Gateway.Data != "" && exists(filepath.Join(c.Gateway.Data, listen.TakenFile)) {
+		s.leavePorts(&c) // forgets the address: this start is an operator's, also if it is the first of this boot
+	}
+	if _, err := s.Systemctl("start", "--no-block", Unit); err != nil {
+		return err
+	}
+	return s.await(ctx, patience)
+}
+
+// leavePorts makes the gateway leave its ports to other programs, until it has started once.
+func (s *Service) leavePorts(c *config.Config) {
+	// Without a data directory it does so anyway.
+	_ = s.AsUser(func() error { return atomicfile.WriteBytes(filepath.Join(c.Gateway.Data, listen.TakenFile), nil) })
+}
+
+// Stop stops the service, and clears a failure of it. It needs systemd.
+func (s *Service) Stop() error {
+	_, err := s.Systemctl("stop", Unit)
+	_, _ = s.Systemctl("reset-failed", Unit) // fails for a unit that is not loaded
+	return err
+}
+
+// await waits for a service that is starting. It returns the errors of Restart.
+func (s *Service) await(ctx context.Context, patience time.Duration) error {
+	c, _ := s.Load() // the gateway reports errors
+	socket, _ := c.SocketPath()
+	began, answered := time.Now(), time.Time{}
+	for {
+		switch state := s.State(Unit); {
+		case state.Active == "active":
+			return nil
+		case state.HasEnded:
+			return fmt.Errorf("the gateway has not started: %s", cmp.Or(state.Reason, "`journalctl -u cistern` shows why"))
+		case !answered.IsZero() && time.Since(answered) >= patience:
+			return ErrWaiting
+		case answered.IsZero() && time.Since(began) > answerMax:
+			return fmt.Errorf("the gateway has not started within %s: see `journalctl -u cistern`", answerMax)
+		case answered.IsZero() && c.IsSite():
+			if _, err := status.NewClient(socket).Status(ctx); err == nil {
+				answered = time.Now()
+			}
+		}
+		if retry.Sleep(ctx, pollInterval) != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// StartByHand returns the command that starts the gateway without systemd. It changes to the service's user itself.
+func (s *Service) StartByHand() string {
+	return "sudo cistern run --config " + s.ConfigFile()
+}

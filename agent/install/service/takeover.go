@@ -1,0 +1,442 @@
+package service
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/agent/host/listen"
+	"cistern/agent/install/mosquitto"
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/human"
+)
+
+// Names in BackupFolder.
+const (
+	takeoverFiles = "mosquitto-files" // the change
+	takeoverState = "mosquitto"       // a record
+	siteTrial     = "mosquitto-trial" // a change without listeners
+)
+
+// sitePatience is how long a gateway may wait for its site.
+const sitePatience = time.Minute
+
+// record is the state of a takeover.
+type record struct {
+	imported
+	Text        []byte // of the installed cistern.toml
+	WasRunning  bool   // the gateway ran before
+	RestoresAll bool   // the former configuration can be put back: the gateway ran with it, or had neither site nor uplink
+	IsSeeded    bool   // the retained messages were handed to the gateway
+	IsUndone    bool
+	Replaces    bool     // see agent.Seed
+	Topics      []string // of the retained messages that the gateway has got, also in earlier takeovers
+}
+
+// Report is the result of ReplaceMosquitto and RestoreMosquitto, in sentences.
+type Report struct {
+	Steps []string         // that are left to a person, in their order
+	Done  []string         // by the command
+	Notes []mosquitto.Note // about lines of mosquitto.conf
+}
+
+func (r *Report) step(format string, args ...any) {
+	r.Steps = append(r.Steps, fmt.Sprintf(format, args...))
+}
+
+func (r *Report) done(format string, args ...any) {
+	r.Done = append(r.Done, fmt.Sprintf(format, args...))
+}
+
+// ErrRetained is the error if retained messages of the Mosquitto would be lost.
+var ErrRetained = errors.New("retained messages can't come along")
+
+// Takeover has the options of ReplaceMosquitto.
+type Takeover struct {
+	File         string       // the mosquitto.conf
+	Accept       []string     // see mosquitto.Options
+	LoseRetained bool         // go on after ErrRetained
+	Progress     func(string) // gets a sentence before a step that may take long
+}
+
+// takeover is a running ReplaceMosquitto.
+type takeover struct {
+	Takeover
+	Report
+	s      *Service
+	broker *mosquitto.Broker
+	record record
+	config config.Config // after the change
+	change *Change       // nil if an earlier run has installed it
+
+	database *mosquitto.Database // nil if the Mosquitto has no database, or an earlier run has imported it
+	seed     *agent.Seed
+	undo     []func() error // of the steps so far
+}
+
+// ReplaceMosquitto puts the gateway in the place of the Mosquitto of this computer. It checks everything before it stops the
+// Mosquitto. After an error all is as before. A second call finishes the steps that the first has left, and changes no files.
+// If systemd does not run the Mosquitto, stopping it is one of the report's steps.
+func (s *Service) ReplaceMosquitto(ctx context.Context, o Takeover) (*Report, error) {
+	t := &takeover{Takeover: o, s: s, broker: mosquitto.Find(o.File)}
+	err := t.run(ctx)
+	if err != nil {
+		err = t.rollBack(err)
+	}
+	if closeErr := t.broker.Close(); closeErr != nil {
+		t.step("Remove the last lines of %s, which turn persistence on: %v", t.broker.File, closeErr)
+	}
+	return &t.Report, err
+}
+
+func (t *takeover) run(ctx context.Context) error {
+	if err := t.plan(); err != nil {
+		return err
+	}
+	if err := t.fetch(ctx); err != nil {
+		return err
+	}
+	canSwitch := t.s.HasSystemd() && (t.broker.PID == 0 || t.broker.PID == t.s.State(mosquitto.Unit).PID)
+	isActive := t.s.State(Unit).Active == "active"
+	if t.isComplete(ctx) {
+		t.done("The gateway is in the place of the Mosquitto already. Nothing was changed.")
+		return nil
+	}
+	if canSwitch {
+		t.restoreGatewayLater(isActive)
+	}
+	if canSwitch && t.change != nil && t.config.IsSite() && !isActive {
+		if err := t.trySite(ctx); err != nil {
+			return err
+		}
+	}
+	if err := t.install(); err != nil {
+		return err
+	}
+	if err := t.stopMosquitto(canSwitch); err != nil {
+		return err
+	}
+	if err := t.writeSeed(); err != nil {
+		return err
+	}
+	if !canSwitch {
+		t.leaveSwitch()
+	} else if err := t.startGateway(ctx); err != nil {
+		return err
+	}
+	t.addLastSteps()
+	return nil
+}
+
+// isComplete reports whether an earlier run has left nothing to do.
+func (t *takeover) isComplete(ctx context.Context) bool {
+	if t.change != nil || t.seed != nil || t.broker.PID != 0 || t.hasUnit() || exists(t.seedPath()) {
+		return false
+	}
+	_, isRunning := t.s.backlog(ctx)
+	return isRunning
+}
+
+// addLastSteps reports the steps that follow each takeover.
+func (t *takeover) addLastSteps() {
+	t.step("See that your devices come back: `sudo cistern devices`. They have new sessions, and have to subscribe again.")
+	if t.config.Uplink.Centre() == config.CentreNone {
+		t.step("Name the centre: add [uplink.kafka] to %s, then `sudo cistern check` and `sudo systemctl restart cistern`. "+
+			"Until then the gateway stores the records.", t.s.ConfigFile())
+	}
+	if t.config.IsSite() {
+		t.step("The other gateways of the site need the same listeners, users, rules and certificates. To copy them, run " +
+			"`sudo cistern site invite` here, and `sudo cistern site join CODE` at each of them.")
+	}
+}
+
+// plan makes and checks the new files, unless an earlier run has installed them.
+func (t *takeover) plan() error {
+	err := t.s.Kept(takeoverState, &t.record)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	change := Change{Name: takeoverFiles, Ignores: t.isMosquittos}
+	if err != nil || t.record.IsUndone {
+		m, err := t.s.merge(t.File, t.Accept...)
+		if err != nil {
+			return err
+		}
+		isActive := t.s.State(Unit).Active == "active"
+		t.record = record{imported: m.imported, Text: m.files[config.MainFile], WasRunning: isActive, Replaces: t.record.IsUndone, Topics: t.record.Topics,
+			RestoresAll: isActive || !m.old.IsSite() && m.old.Uplink.Centre() == config.CentreNone}
+		change.Files, t.change, t.Notes, t.Steps = m.files, &change, m.notes, m.steps
+	}
+	if t.config, err = t.s.Try(change); err != nil || t.change == nil {
+		return err
+	}
+	return t.checkListeners(t.config.MQTT.Addresses(), "remove the listeners from "+filepath.Join(t.s.Folder, config.OverlayFile))
+}
+
+// checkListeners returns an error unless the gateway has all imported listeners.
+func (t *takeover) checkListeners(addresses []string, cure string) error {
+	for _, want := range t.record.Listeners {
+		if !mosquitto.Overlaps(addresses, want) {
+			return fmt.Errorf("other settings override the listener %s: %s", want, cure)
+		}
+	}
+	return nil
+}
+
+// isMosquittos reports whether an obstacle is a port of the Mosquitto that is replaced.
+func (t *takeover) isMosquittos(err error) bool {
+	taken := listen.TakenAddress(err)
+	if taken == "" {
+		return false
+	}
+	return errors.Is(err, listen.ErrMosquittoEnabled) || t.broker.PID != 0 && mosquitto.Overlaps(t.record.Listeners, taken)
+}
+
+// hasUnit reports whether systemd's Mosquitto is the one that is replaced, and runs or is enabled.
+func (t *takeover) hasUnit() bool {
+	return listen.CheckMosquitto(t.s.root, &t.config) != nil || t.broker.PID != 0 && t.broker.PID == t.s.State(mosquitto.Unit).PID
+}
+
+func (t *takeover) seedPath() string { return filepath.Join(t.config.Gateway.Data, agent.SeedFile) }
+
+// fetch gets the retained messages while the Mosquitto still runs, unless the gateway has stored them.
+func (t *takeover) fetch(ctx context.Context) (err error) {
+	if t.record.IsSeeded && !exists(t.seedPath()) {
+		if t.broker.PID == 0 {
+			return nil
+		}
+		t.record.Replaces = true // somebody has started the Mosquitto again
+	}
+	if t.database, err = t.broker.Save(ctx); err == nil && t.database != nil {
+		err = t.makeSeed()
+	}
+	if err == nil && t.database != nil && len(t.database.Unfit) > 0 {
+		err = fmt.Errorf("too large for a gateway, or not valid: %.300q", strings.Join(t.database.Unfit, ", "))
+	}
+	switch {
+	case err == nil || ctx.Err() != nil:
+		return context.Cause(ctx)
+	case !t.LoseRetained:
+		return fmt.Errorf("%w from the Mosquitto: %w", ErrRetained, err)
+	}
+	t.step("Publish the retained messages again that have not come along: %v.", err)
+	return nil
+}
+
+// restoreGatewayLater makes a failure leave the service as it is now.
+func (t *takeover) restoreGatewayLater(isActive bool) {
+	enabled, _ := t.s.Systemctl("is-enabled", Unit)
+	t.undo = append(t.undo, func() (err error) {
+		if isActive {
+			err = t.s.Restart(context.Background(), sitePatience)
+		}
+		if enabled == "disabled" {
+			_, _ = t.s.Systemctl("disable", Unit)
+		}
+		return err
+	})
+}
+
+// trySite starts the gateway without listeners. Devices can't connect before the site has formed, so the Mosquitto keeps them
+// until then.
+func (t *takeover) trySite(ctx context.Context) error {
+	t.Progress("Waiting for the site. The Mosquitto keeps running meanwhile.")
+	trial := Change{Name: siteTrial, Files: maps.Clone(t.change.Files), Ignores: t.isMosquittos}
+	var err error
+	if trial.Files[config.MainFile], err = t.record.without(t.record.Text); err != nil {
+		return err
+	}
+	if err := t.s.Install(trial); err != nil {
+		return err
+	}
+	if err = t.s.Restart(ctx, sitePatience); err != nil {
+		err = errors.Join(err, t.s.Stop())
+	}
+	t.undo = append(t.undo, t.s.Stop)
+	return errors.Join(err, t.s.Undo(siteTrial))
+}
+
+// without returns the text of a configuration that can run beside the Mosquitto.
+func (i *imported) without(text []byte) ([]byte, error) {
+	text, err := i.removeFrom(text)
+	if err != nil {
+		return nil, err
+	}
+	if rest, _ := Remove(text, "mqtt.listener"); !bytes.Equal(rest, text) {
+		return text, nil
+	}
+	return Set(text, "mqtt.listener", []string{}) // otherwise it has the default one
+}
+
+// install writes the files and the record.
+func (t *takeover) install() error {
+	if t.change == nil {
+		return nil
+	}
+	var former record
+	hadRecord := t.s.Kept(takeoverState, &former) == nil
+	if err := t.s.Install(*t.change); err != nil {
+		return err
+	}
+	t.undo = append(t.undo, func() error {
+		if hadRecord {
+			return errors.Join(t.s.Undo(takeoverFiles), t.s.Keep(takeoverState, former))
+		}
+		return errors.Join(t.s.Undo(takeoverFiles), t.s.Forget(takeoverState))
+	})
+	t.done("Written to %s: %s.", t.s.Folder, strings.Join(slices.Sorted(maps.Keys(t.change.Files)), ", "))
+	return t.s.Keep(takeoverState, t.record)
+}
+
+// stopMosquitto disables the Mosquitto's unit. If stops is set, it also stops the unit, and reads the last retained messages.
+func (t *takeover) stopMosquitto(stops bool) error {
+	if !t.hasUnit() {
+		return nil
+	}
+	if mosquitto.IsEnabled(t.s.root) {
+		t.undo = append(t.undo, func() error { return t.s.setEnabled(mosquitto.Unit, true) })
+		if err := t.s.setEnabled(mosquitto.Unit, false); err != nil {
+			return err
+		}
+	}
+	if !stops {
+		t.done("The Mosquitto does not start at boot any more.")
+		return nil
+	}
+	savedAt := t.broker.SavedAt()
+	if t.broker.PID != 0 {
+		t.undo = append(t.undo, func() error {
+			_, err := t.s.Systemctl("start", mosquitto.Unit)
+			return err
+		})
+	}
+	if _, err := t.s.Systemctl("stop", mosquitto.Unit); err != nil {
+		return err
+	}
+	t.done("The Mosquitto is stopped and disabled. Its files are unchanged.")
+	if t.seed == nil || t.broker.PID == 0 {
+		return nil
+	}
+	last, err := t.broker.Read()
+	if err != nil {
+		return fmt.Errorf("%w from the Mosquitto: %w", ErrRetained, err)
+	}
+	if t.broker.SavedAt().Equal(savedAt) {
+		t.step("Check the retained messages of the last seconds: the Mosquitto has not saved them when it stopped.")
+	}
+	t.database = last
+	return t.makeSeed()
+}
+
+// makeSeed makes the seed from the database. It deletes the messages of an earlier takeover that the Mosquitto has deleted since.
+// A Mosquitto without persistence may only have forgotten them.
+func (t *takeover) makeSeed() (err error) {
+	messages, has := slices.Clone(t.database.Retained), map[string]bool{}
+	for _, m := range messages {
+		has[string(m.Topic)] = true
+	}
+	for _, topic := range t.record.Topics {
+		if !has[topic] && t.broker.HasPersistence() {
+			messages = append(messages, packet.Publish{Topic: []byte(topic), Retain: true})
+		}
+	}
+	t.seed, err = agent.NewSeed(messages)
+	return err
+}
+
+// writeSeed hands the retained messages to the gateway.
+func (t *takeover) writeSeed() error {
+	if t.seed == nil {
+		if !t.record.IsSeeded {
+			t.done("No retained messages have come along: the Mosquitto has no database that could be read.")
+		}
+		t.record.IsSeeded = true
+		return t.s.Keep(takeoverState, t.record)
+	}
+	data := t.config.Gateway.Data
+	if err := t.s.Owner().MakeDir(data); err != nil {
+		return err
+	}
+	if t.change != nil {
+		t.undo = append(t.undo, func() error { return t.s.removeData(t.seedPath()) })
+	}
+	t.seed.Replaces, t.record.IsSeeded = t.record.Replaces, true
+	for _, m := range t.database.Retained {
+		t.record.Topics = append(t.record.Topics, string(m.Topic))
+	}
+	slices.Sort(t.record.Topics)
+	t.record.Topics = slices.Compact(t.record.Topics)
+	if err := t.s.AsUser(func() error { return t.seed.Write(data) }); err != nil {
+		return err
+	}
+	t.done("The gateway has got %s for subscribers. These are not sent to the centre.", human.Plural(len(t.database.Retained), "retained message"))
+	if n := t.database.Queued; n > 0 {
+		t.done("Sessions do not come along: %s for absent clients or bridges stayed in the Mosquitto's database.", human.Plural(n, "message"))
+	}
+	return t.s.Keep(takeoverState, t.record)
+}
+
+// startGateway starts the service, and checks that it listens.
+func (t *takeover) startGateway(ctx context.Context) error {
+	t.undo = append(t.undo, t.s.Stop)
+	if err := t.s.Restart(ctx, sitePatience); err != nil {
+		return err
+	}
+	client, err := t.s.Client()
+	if err != nil {
+		return err
+	}
+	d, err := client.Status(ctx)
+	if err != nil {
+		return err
+	}
+	addresses := d.MQTT.Addresses()
+	t.done("The gateway runs, and listens on %s.", cmp.Or(strings.Join(addresses, ", "), "no address"))
+	if exists(t.seedPath()) {
+		t.step("See `journalctl -u cistern`: the gateway could not store the retained messages yet, and keeps trying.")
+	}
+	if t.change == nil {
+		return nil
+	}
+	return t.checkListeners(addresses, "see `sudo cistern config show`")
+}
+
+// leaveSwitch reports the steps that need a systemd which runs the Mosquitto. They come before all others.
+func (t *takeover) leaveSwitch() {
+	others := t.Steps
+	t.Steps = nil
+	if t.broker.PID != 0 {
+		t.step("Stop the Mosquitto, and see that nothing starts it again: `sudo kill %d`. This command can't, since systemd does not run it.", t.broker.PID)
+		t.step("Run this command again. It gets the retained messages of the time in between, if the Mosquitto has persistence.")
+	}
+	if !t.s.HasSystemd() {
+		_ = t.s.setEnabled(Unit, true) // for a later boot with systemd
+		t.step("Start the gateway, since systemd is not running: `%s`. If it runs already, end it first.", t.s.StartByHand())
+	}
+	t.Steps = append(t.Steps, others...)
+}
+
+// rollBack undoes the steps so far, and returns the error of the takeover with the result.
+func (t *takeover) rollBack(cause error) error {
+	var errs []error
+	for _, undo := range slices.Backward(t.undo) {
+		errs = append(errs, undo())
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("%w\nnot all could be put back: %w", cause, err)
+	}
+	if t.broker.PID == 0 {
+		return fmt.Errorf("%w\nall is as before", cause)
+	}
+	return fmt.Errorf("%w\nall is as before: the Mosquitto runs", cause)
+}

@@ -1,0 +1,134 @@
+package service
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelletier/go-toml/v2"
+	"github.com/pelletier/go-toml/v2/unstable"
+
+	"cistern/gossip/base/textfile"
+)
+
+// statement is a table's header, a key with its value, or a comment.
+type statement struct {
+	path       string // such as site.key_file; "" for a comment
+	table      string // of the header above; equal to path for a header
+	begin, end int    // of its lines in the text, without empty lines behind them
+}
+
+// statements returns the statements of a TOML text that ends with a line break.
+func statements(text []byte) (all []statement, err error) {
+	parser := unstable.Parser{KeepComments: true}
+	parser.Reset(text)
+	table := ""
+	for parser.NextExpression() {
+		n := parser.Expression()
+		at, path := n.Raw.Offset, ""
+		if n.Kind != unstable.Comment {
+			var parts []string
+			for keys := n.Key(); keys.Next(); {
+				at, parts = keys.Node().Raw.Offset, append(parts, string(keys.Node().Data))
+			}
+			if path = strings.Join(parts, "."); n.Kind == unstable.KeyValue {
+				path = strings.TrimPrefix(table+"."+path, ".")
+			} else {
+				table = path
+			}
+		}
+		all = append(all, statement{path: path, table: table, begin: bytes.LastIndexByte(text[:at], '\n') + 1})
+	}
+	next := len(text)
+	for i := range slices.Backward(all) {
+		last := len(bytes.TrimRight(text[:next], " \t\r\n"))
+		all[i].end, next = last+bytes.IndexByte(text[last:], '\n')+1, all[i].begin
+	}
+	return all, parser.Error()
+}
+
+// plain returns a text in UTF-8 that is empty or ends with a line break.
+func plain(text []byte) []byte {
+	text = slices.Clone(textfile.Plain(text))
+	if len(text) > 0 && !bytes.HasSuffix(text, []byte("\n")) {
+		text = append(text, '\n')
+	}
+	return text
+}
+
+// Set sets a key, such as site.key_file, in the text of a configuration. All other lines stay, with their comments. The value is a
+// string, a number, a bool, or a slice of these. Keys in arrays of tables, like [[stream]], can't be set.
+func Set(text []byte, key string, value any) ([]byte, error) {
+	text = plain(text)
+	all, err := statements(text)
+	if err != nil {
+		return nil, fmt.Errorf("can't set %s: %w", key, err)
+	}
+	table := key[:max(0, strings.LastIndexByte(key, '.'))]
+	place, header := statement{table: table, begin: len(text), end: len(text)}, "\n["+table+"]\n"
+	for _, s := range all {
+		if s.path == key {
+			place, header = s, ""
+			break
+		}
+		if isIn(s.path, table) && (s.table == "" || isIn(table, s.table)) { // its header, or a key of it
+			place, header = statement{table: s.table, begin: s.end, end: s.end}, ""
+		}
+	}
+	line := header + strings.TrimPrefix(key, place.table+".") + " = " + format(value) + "\n"
+	text = slices.Concat(text[:place.begin], []byte(line), text[place.end:])
+	if err := toml.Unmarshal(text, new(map[string]any)); err != nil {
+		return nil, fmt.Errorf("can't set %s: write [%s] as a table with a header: %w", key, table, err)
+	}
+	return text, nil
+}
+
+// Remove removes keys, or tables with all that is in them, from the text of a configuration. Comment lines stay.
+func Remove(text []byte, keys ...string) ([]byte, error) {
+	return removeIf(plain(text), func(s statement) bool {
+		return slices.ContainsFunc(keys, func(key string) bool { return isIn(s.path, key) })
+	})
+}
+
+// removeIf removes statements from a text. It calls isRemoved for each, in their order.
+func removeIf(text []byte, isRemoved func(statement) bool) (rest []byte, err error) {
+	all, err := statements(text)
+	if err != nil {
+		return nil, err
+	}
+	from := 0
+	for _, s := range all {
+		if !isRemoved(s) {
+			continue
+		}
+		if s.path == s.table && bytes.HasSuffix(text[:s.begin], []byte("\n\n")) { // the empty line above a header
+			s.begin--
+		}
+		rest, from = append(rest, text[from:s.begin]...), s.end
+	}
+	return append(rest, text[from:]...), nil
+}
+
+// isIn reports whether path is a table, or in it.
+func isIn(path, table string) bool { return strings.HasPrefix(path+".", table+".") }
+
+// format returns a value as TOML. Strings get double quotes, as in all samples.
+func format(value any) string {
+	var words []string
+	switch v := value.(type) {
+	case string:
+		return fmt.Sprintf("%q", v)
+	case []string:
+		for _, entry := range v {
+			words = append(words, format(entry))
+		}
+	case []any:
+		for _, entry := range v {
+			words = append(words, format(entry))
+		}
+	default:
+		return fmt.Sprint(v)
+	}
+	return "[" + strings.Join(words, ", ") + "]"
+}

@@ -1,7 +1,0 @@
-//go:build linux && !arm && !386
-
-package owner
-
-import "golang.org/x/sys/unix"
-
-const sysSetresuid, sysSetresgid = unix.SYS_SETRESUID, unix.SYS_SETRESGID

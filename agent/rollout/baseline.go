@@ -1,0 +1,111 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/config"
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/status"
+)
+
+// keyBaseline has the baselines. They are in the table because the gateway that took a change restarts, and another one may judge it.
+const keyBaseline = "baseline"
+
+// baselines has what flowed before a revision was proposed, by revision.
+type baselines map[int64]status.Flow
+
+// observe returns the baseline for a document. The error says that the document would stop a topic.
+func (s *Settings) observe(ctx context.Context, site *settings.Site, d *settings.Document) (flow status.Flow, err error) {
+	next, err := s.folder.Validate(d)
+	if err == nil {
+		err = s.gateway.checkTopics(ctx, &next)
+	}
+	if err != nil {
+		return flow, err
+	}
+	if p := site.Pending(); p != nil && p.Derived != nil && d.Has(p.Derived.Last()) {
+		flow = s.baseline(p.Revision) // d includes that change, which may have broken something already
+	} else {
+		flow = s.gateway.Observe(ctx)
+	}
+	flow.ChangesACL = slices.ContainsFunc(settings.ChangedOptions(cmp.Or(site.Confirmed, site.Inherited), d), affectsACL)
+	return flow, nil
+}
+
+// affectsACL reports whether an option can change what the ACL allows a client.
+func affectsACL(option string) bool {
+	return slices.Contains([]string{"mqtt", "mqtt.acl_file", "mqtt.listener", "mqtt.route", "mqtt.user_as_client_id"}, option) || strings.HasPrefix(option, "kafka")
+}
+
+// putBaseline stores the baseline of a revision that is about to be proposed. It keeps that of a pending revision, which is still
+// judged if the proposal fails.
+func (s *Settings) putBaseline(ctx context.Context, site *settings.Site, revision int64, flow status.Flow) error {
+	all := baselines{}
+	if p := site.Pending(); p != nil {
+		all[p.Revision] = s.baseline(p.Revision)
+	}
+	all[revision] = flow
+	value, err := json.Marshal(all)
+	if err != nil {
+		return err
+	}
+	return s.putOrder(ctx, keyBaseline, value)
+}
+
+// baseline returns the flow before a revision. It is zero if an earlier version has proposed that.
+func (s *Settings) baseline(revision int64) status.Flow {
+	var all baselines
+	value, _ := s.table.Get(keyBaseline)
+	_ = json.Unmarshal(value, &all) // no value, no baseline
+	return all[revision]
+}
+
+// obstacle returns the reason why a proposed document can't be committed now, or "".
+func (s *Settings) obstacle(ctx context.Context, site *settings.Site, d *settings.Document) string {
+	s.judging.Lock()
+	defer s.judging.Unlock()
+	if missing := site.Missing(d.Revision); len(missing) > 0 {
+		s.health = nil // only what happens after the last restart counts
+		for i, name := range missing {
+			if reason := site.Reports[name].Reason; reason != "" {
+				missing[i] += " (" + reason + ")"
+			}
+		}
+		return strings.Join(missing, ", ") + " did not run it"
+	}
+	if s.health == nil || s.judged != d.Revision {
+		s.health, s.judged = &HealthCheck{Before: s.baseline(d.Revision)}, d.Revision
+		if d.Derived != nil { // even with --force: there is no other way to correct a change through the upstream
+			s.health.Before.ReadsCommands = true
+		}
+	}
+	return s.health.Missing(time.Now(), s.gateway.Documents(ctx), s.gateway.Config.Uplink.Linger)
+}
+
+// checkRollout carries out status.CheckRollout.
+func (s *Settings) checkRollout(ctx context.Context) (h status.RolloutHealth, err error) {
+	site, err := s.get(ctx)
+	if err != nil {
+		return h, err
+	}
+	d := site.Pending()
+	if d == nil {
+		return h, errors.New("no change is on trial")
+	}
+	h.Missing = s.obstacle(ctx, site, d)
+	h.IsUpstreamUnchecked = s.baseline(d.Revision).Uplinks == 0 && s.gateway.Config.Uplink.Centre() != config.CentreNone
+	return h, nil
+}
+
+// change describes a change of the site config in the audit log. It has no values: a mistaken one may be a secret.
+type change struct {
+	Revision int64    `json:"revision"`
+	Options  []string `json:"options,omitempty"`
+	Force    bool     `json:"force,omitempty"`
+}

@@ -1,0 +1,246 @@
+package rollout
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/admin/audit"
+	"cistern/agent/config"
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/downlink"
+	"cistern/bridge/drain"
+	"cistern/gossip/base/await"
+	"cistern/gossip/transport/sitekey"
+	"cistern/segstore/table"
+	"cistern/segstore/table/tabletest"
+)
+
+// remoteSite is a site of one that gets orders. Its gateway does not run the documents.
+type remoteSite struct {
+	*Settings
+	t       *testing.T
+	anna    *operator.Key
+	siteKey sitekey.Key
+	now     time.Time
+	status  *status.Document
+	audited []audit.Record
+}
+
+func newRemoteSite(t *testing.T) *remoteSite {
+	anna, err := operator.Generate("anna")
+	await.NoError(t, err)
+	s := &remoteSite{t: t, anna: anna, siteKey: sitekey.Key{1}, now: time.Unix(1_800_000_000, 0), status: new(status.Document)}
+	c := config.Default()
+	c.Gateway.Name, c.Gateway.Site, c.Site.Operators, c.Site.KeyFile = "g", "plant-7", []string{anna.Public().String()}, filepath.Join(t.TempDir(), "key")
+	await.NoError(t, s.siteKey.Save(c.Site.KeyFile))
+	folder, err := settings.Open(t.TempDir(), func(config.Config) error { return nil })
+	await.NoError(t, err)
+	g := Gateway{Config: &c, Site: siteOfOne{}, Logger: slog.New(slog.DiscardHandler),
+		Now: func() (time.Time, bool) { return s.now, true }, Documents: func(context.Context) []*status.Document { return []*status.Document{s.status} }, RecentTopics: func(context.Context) map[string]string { return nil }, Audit: func(r audit.Record) { s.audited = append(s.audited, r) }}
+	s.Settings = OpenSettings(g, folder, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
+	return s
+}
+
+// order returns an order that sets a key. It is signed this many seconds from now.
+func (s *remoteSite) order(seconds int64, key, value string) *settings.Order {
+	o := &settings.Order{Change: settings.Change{Site: "plant-7", Revision: s.now.Unix() + seconds, Trial: time.Hour}}
+	await.NoError(s.t, o.Set(key, value))
+	return o
+}
+
+func (s *remoteSite) seal(o *settings.Order, by *operator.Key, k sitekey.Key) []byte {
+	sealed, err := o.Seal(by, k)
+	await.NoError(s.t, err)
+	return sealed
+}
+
+// expect gives the site an order. want is a part of the answer or the error.
+func (s *remoteSite) expect(sealed []byte, want string) {
+	s.t.Helper()
+	answer, err := s.TakeOrder(await.Context(s.t), sealed)
+	if got := fmt.Sprint(string(answer), err); !strings.Contains(got, want) {
+		s.t.Fatalf("got %s, want %s", got, want)
+	}
+}
+
+func (s *remoteSite) take(o *settings.Order, want string) {
+	s.t.Helper()
+	s.expect(s.seal(o, s.anna, s.siteKey), want)
+}
+
+func (s *remoteSite) content() *settings.Site {
+	site, _ := s.site()
+	return site
+}
+
+// judgeAfter reports a phase of the proposed document, and returns the state of the change after the site has judged it.
+func (s *remoteSite) judgeAfter(phase settings.Phase) string {
+	s.t.Helper()
+	ctx := await.Context(s.t)
+	await.NoError(s.t, s.report(ctx, settings.Report{Revision: s.content().Proposed.Revision, Phase: phase}))
+	await.NoError(s.t, s.judge(ctx, s.content(), nil))
+	return s.content().Outcome().State
+}
+
+func (s *remoteSite) keep(o *settings.Order) {
+	s.t.Helper()
+	s.take(o, settings.OnTrial)
+	s.status.Downlink = &downlink.Status{IsReading: true}
+	if got := s.judgeAfter(settings.Running); got != settings.Kept {
+		s.t.Fatalf("the change is %s", got)
+	}
+}
+
+func TestForgedOrdersChangeNothing(t *testing.T) {
+	t.Parallel()
+	s := newRemoteSite(t)
+	thief, err := operator.Generate("thief")
+	await.NoError(t, err)
+	o := s.order(0, "log.level", "warn")
+	s.expect(s.seal(o, thief, s.siteKey), "not signed by an operator")
+	s.expect(s.seal(o, s.anna, sitekey.Key{2}), "not encrypted with a key of this site")
+	s.expect(nil, "not encrypted")
+	elsewhere := s.order(0, "log.level", "warn")
+	elsewhere.Site = "plant-9"
+	s.take(elsewhere, `signed for the site "plant-9"`)
+	s.take(s.order(2*24*3600, "log.level", "warn"), "signed in the future")
+	s.take(s.order(-31*24*3600, "log.level", "warn"), "send it again")
+	operators := s.operators
+	s.operators = nil
+	s.take(o, "it has no operators")
+	s.operators = operators
+	if p := s.content().Proposed; p != nil {
+		t.Fatalf("got the proposal %+v", p)
+	}
+	s.take(o, settings.OnTrial)
+}
+
+func TestRepeatedOrdersChangeNothing(t *testing.T) {
+	t.Parallel()
+	s := newRemoteSite(t)
+	kept, failed, refused := s.order(1, "log.level", "warn"), s.order(2, "log.format", "json"), s.order(3, "log.colour", "red")
+	s.keep(kept)
+	s.take(failed, settings.OnTrial)
+	s.take(failed, settings.OnTrial)
+	s.judgeAfter(settings.Refused)
+	s.take(failed, settings.TakenBack)
+	s.take(refused, "unknown key")
+	s.take(refused, "unknown key")
+	s.take(s.order(3, "log.level", "error"), "it is an old order")
+	s.keep(s.order(4, "log.level", "debug"))
+	s.take(kept, settings.Kept)
+	s.take(failed, "it is an old order")
+	if site := s.content(); site.Pending() != nil || site.Confirmed.Text != "[log]\nlevel = 'debug'\n" {
+		t.Errorf("got %+v and %+v", site.Confirmed, site.Pending())
+	}
+}
+
+func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
+	t.Parallel()
+	s := newRemoteSite(t)
+	state := func(isReading bool, drainState string) *status.Document {
+		d := gatewayState(0, 0, drainState)
+		d.Downlink = &downlink.Status{IsReading: isReading}
+		return d
+	}
+	good := state(true, drain.StateIdle)
+	s.status = good
+	s.take(s.order(0, "log.level", "warn"), settings.OnTrial)
+	if got := s.judgeAfter(settings.Starting); got != settings.OnTrial {
+		t.Errorf("before the gateway runs it, the change is %s", got)
+	}
+	for _, s.status = range []*status.Document{state(false, drain.StateIdle), state(true, drain.StateStopped)} {
+		if got := s.judgeAfter(settings.Running); got != settings.OnTrial {
+			t.Errorf("with %+v the change is %s", s.status, got)
+		}
+	}
+	s.status = good
+	if got := s.judgeAfter(settings.Running); got != settings.Kept {
+		t.Errorf("the change is %s", got)
+	}
+	if got := s.audited; len(got) != 2 || !strings.HasPrefix(got[0].Who, "operator anna ") || got[1].Action != "config.confirm" {
+		t.Errorf("got the audit records %+v, want anna's change and its commit", got)
+	}
+}
+
+func TestSecretsAreNotReadableAtTheCentre(t *testing.T) {
+	t.Parallel()
+	s := newRemoteSite(t)
+	file, secret := filepath.Join(t.TempDir(), "users"), []byte("press-7:secret\n")
+	await.NoError(t, os.WriteFile(file, secret, 0o600))
+	o := s.order(0, "mqtt.password_file", file)
+	if sealed := s.seal(o, s.anna, s.siteKey); bytes.HasPrefix(sealed, []byte("\x1f\x8b\x08")) || bytes.Contains(sealed, secret) {
+		t.Error("the order is not encrypted")
+	}
+	s.keep(o)
+	s.keep(s.order(1, "log.level", "warn"))
+	if got := s.content().Confirmed.Files["users"].Content; !bytes.Equal(got, secret) {
+		t.Errorf("after another change the site has the file %q", got)
+	}
+}
+
+// A stolen gateway has the site's key, so it reads the operator's changes, and writes to the table.
+func TestStolenGatewayCannotBendAChange(t *testing.T) {
+	t.Parallel()
+	s, ctx := newRemoteSite(t), await.Context(t)
+	signed := func(revision int64, isConfirmed bool, text string) *settings.Document {
+		d := &settings.Document{Site: s.siteID(), Revision: revision, Confirmed: isConfirmed, Trial: time.Hour, Text: text}
+		d.Sign(s.anna)
+		return d
+	}
+	old, base := signed(1, true, ""), signed(2, true, "[mqtt]\nkeep_alive_max = '1h'\n")
+	await.NoError(t, s.put(ctx, keyConfirmed, base))
+	s.keep(s.order(1, "log.format", "json"))
+	confirmed := s.content().Confirmed
+
+	o := s.order(2, "log.level", "warn")
+	s.seal(o, s.anna, s.siteKey)
+	derive := func(from *settings.Document, change func(*settings.Document)) *settings.Document {
+		d, err := o.Derive(s.siteID(), from)
+		await.NoError(t, err)
+		if change != nil {
+			change(d)
+		}
+		return d
+	}
+	for name, d := range map[string]*settings.Document{
+		"no base":         derive(nil, nil),
+		"an old base":     derive(old, nil),
+		"a change less":   derive(base, nil),
+		"a failed base":   derive(signed(confirmed.Revision, false, ""), nil),
+		"another text":    derive(confirmed, func(d *settings.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
+		"another file":    derive(confirmed, func(d *settings.Document) { d.Files["x"] = settings.NewFile([]byte("x")) }),
+		"a late revision": derive(confirmed, func(d *settings.Document) { d.Revision++ }),
+		"no changes":      derive(confirmed, func(d *settings.Document) { d.Derived.Changes = nil }),
+		"another step": derive(confirmed, func(d *settings.Document) {
+			d.Text = strings.Replace(d.Text, "warn", "info", 1)
+			d.Derived.Last().Steps = []settings.Step{{Path: "log.level", Value: "info"}}
+		}),
+	} {
+		for _, key := range []string{keyProposed, keyConfirmed} {
+			d.Confirmed = key == keyConfirmed
+			value, err := d.Pack()
+			await.NoError(t, err)
+			await.NoError(t, s.table.Put(ctx, key, value))
+		}
+		if site := s.content(); site.Pending() != nil || site.Confirmed.Revision != confirmed.Revision {
+			t.Fatalf("%s: got %+v and %+v", name, site.Confirmed, site.Pending())
+		}
+	}
+
+	whole := s.order(3, "log.level", "warn")
+	await.NoError(t, whole.Replace("f", "log.level = 'error'"))
+	s.keep(whole)
+	if d := s.content().Confirmed; d.Text != "[log]\nlevel = 'error'\n" || len(d.Derived.Changes) != 1 {
+		t.Errorf("after `config apply` the site has %+v", d)
+	}
+}

@@ -1,0 +1,374 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/config"
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/bridge/mqtt"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+)
+
+const (
+	// applyTime is how long a gateway needs to notice a new ACL. Records that arrive earlier prove nothing.
+	applyTime = 2 * time.Second
+	// watchTime is how long the check then looks for rejections, if the site had clients or traffic.
+	watchTime = 3 * time.Second
+	// probeTime is how long Observe waits for a record, to tell steady traffic that has just begun from a single message.
+	probeTime = 2 * time.Second
+	// maxLinger is the longest uplink.linger for which the check waits until records are upstream.
+	maxLinger = 30 * time.Second
+	// deadLetterAge is the age up to which a record in the dead-letter queue means that the upstream keeps rejecting some.
+	deadLetterAge = 10 * time.Minute
+)
+
+// Observe returns what flows through the site now. It takes a few seconds.
+func (g *Gateway) Observe(ctx context.Context) status.Flow {
+	first := siteState(g.Documents(ctx))
+	flow := first.flow()
+	if flow.Traffic.Stored != status.Sporadic && flow.Traffic.Drained != status.Sporadic || retry.Sleep(ctx, probeTime) != nil {
+		return flow
+	}
+	second := siteState(g.Documents(ctx))
+	flow = second.flow()
+	stored, drained := second.grownSince(first.partitions())
+	if stored {
+		flow.Traffic.Stored = status.Steady
+	}
+	if drained {
+		flow.Traffic.Drained = status.Steady
+	}
+	return flow
+}
+
+// checkTopics is the part of the health check that needs no trial. It returns an error if messages that have gone upstream of late
+// would stay on site with the next configuration. The counters of a running site can't show that while other topics still flow.
+func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
+	var lost []string
+	for topic, stream := range g.RecentTopics(ctx) {
+		// A Kafka client may have written the record, without a route.
+		if g.Config.DrainedStreamOf(topic) == stream && next.DrainedStreamOf(topic) == "" {
+			lost = append(lost, topic)
+		}
+	}
+	if len(lost) == 0 {
+		return nil
+	}
+	others := ""
+	if len(lost) > 1 {
+		others = " and " + human.Plural(len(lost)-1, "other topic")
+	}
+	return fmt.Errorf("messages to %.200q%s go upstream now, and would stay on site: if that is intended, add --force", slices.Min(lost), others)
+}
+
+// HealthCheck decides whether a site works after a change of its config or of its software: whatever flowed before has to flow
+// again, from the devices to the upstream. It is the only judge of that, for all kinds of rollout. It is not safe for concurrent
+// use.
+//
+// It can't know whether a change is meant to stop something. The operator says so with --force, which gives it a zero Flow.
+type HealthCheck struct {
+	Before status.Flow
+
+	began time.Time // of the first call
+	start *marks    // the state at applyTime after that
+}
+
+// marks are the counters of a site at one moment.
+type marks struct {
+	at               time.Time
+	partitions       map[metadata.PartitionID]partition
+	rejectedConnects int64
+}
+
+// Missing returns what does not flow yet, or "" if the site is healthy. documents has the status of each gateway that answers, and
+// linger is uplink.linger. Call it repeatedly, from the moment at which the change is in effect.
+func (h *HealthCheck) Missing(now time.Time, documents []*status.Document, linger time.Duration) string {
+	site, before := siteState(documents), &h.Before
+	if h.began.IsZero() {
+		h.began = now
+	}
+	wasActive := before.Traffic.Stored != status.Silent || len(before.Clients) > 0
+	if h.start == nil && (!wasActive || now.Sub(h.began) >= applyTime) {
+		h.start = &marks{now, site.partitions(), site.rejectedConnects()}
+	}
+	flow := site.flow()
+	if missing := cmp.Or(h.missingInput(&flow, site), h.missingUplink(&flow, site)); missing != "" {
+		return missing
+	}
+	if h.start == nil || wasActive && now.Sub(h.start.at) < watchTime {
+		return status.Watching
+	}
+	return cmp.Or(h.missingRecords(site), h.missingProgress(site, linger))
+}
+
+// missingInput checks the clients and the external brokers.
+func (h *HealthCheck) missingInput(now *status.Flow, site siteState) string {
+	before := &h.Before
+	for _, port := range slices.Sorted(maps.Keys(before.Clients)) {
+		hasMoved := !site.listensOn(port) && sum(now.Clients) >= sum(before.Clients)
+		if now.Clients[port] == 0 && !hasMoved {
+			return fmt.Sprintf("no device has connected to port %s again, and there were %d before", port, before.Clients[port])
+		}
+	}
+	if before.HasKafkaClients && !now.HasKafkaClients {
+		return "no Kafka client has connected again"
+	}
+	for _, url := range now.IdleSources {
+		if before.HasSources && !slices.Contains(before.IdleSources, url) {
+			return "no gateway reads the broker " + url
+		}
+	}
+	if len(before.Clients) == 0 && before.Traffic.Stored == status.Silent {
+		return ""
+	}
+	if limit := site.limit(); limit != "" && !before.IsLimited && sum(now.Clients) < sum(before.Clients) {
+		return "a limit keeps devices out now: " + limit
+	}
+	for _, p := range site.rejections() {
+		if p.IsDenial() && !before.ChangesACL {
+			continue
+		}
+		if !slices.ContainsFunc(namesOf(p), func(name string) bool { return slices.Contains(before.Rejected, name) }) {
+			return fmt.Sprintf("%s is rejected now: %s", strings.Join(namesOf(p), ", "), p.Reason)
+		}
+	}
+	return ""
+}
+
+// missingUplink checks the connections to the upstream, and the state of each partition's drain.
+func (h *HealthCheck) missingUplink(now *status.Flow, site siteState) string {
+	before := &h.Before
+	if want := min(before.Uplinks, len(site)); now.Uplinks < want {
+		return fmt.Sprintf("the upstream is reached by %s, and was by %d before%s", human.Plural(now.Uplinks, "gateway"), before.Uplinks, site.uplinkError())
+	}
+	if before.ReadsCommands && !now.ReadsCommands {
+		return "no gateway reads commands from the upstream"
+	}
+	for _, p := range h.drainedBefore(site) {
+		if p.isStuck() || p.state == drain.StateConnecting {
+			return strings.TrimSuffix(fmt.Sprintf("the drain of %s is %s: %s", p.id, p.state, p.reason), ": ")
+		}
+	}
+	if before.Uplinks > 0 && before.DeadLetters >= 0 && site.deadLetters() > before.DeadLetters {
+		return "the upstream rejects records, which are now in the dead-letter queue"
+	}
+	return ""
+}
+
+// drainedBefore returns the partitions that have to be drained: all that go upstream, unless they were stuck before the change.
+func (h *HealthCheck) drainedBefore(site siteState) (all []partition) {
+	if h.Before.Uplinks == 0 {
+		return nil
+	}
+	for _, p := range site.partitions() {
+		if p.isForUpstream && !slices.Contains(h.Before.Stuck, p.id.String()) {
+			all = append(all, p)
+		}
+	}
+	slices.SortFunc(all, func(a, b partition) int { return a.id.Compare(b.id) })
+	return all
+}
+
+// missingRecords checks that records arrive again.
+func (h *HealthCheck) missingRecords(site siteState) string {
+	before := h.Before.Traffic
+	stored, drained := site.grownSince(h.start.partitions)
+	switch {
+	case before.Stored == status.Steady && !stored:
+		return "no message has been stored since the change"
+	case before.Drained == status.Steady && !drained:
+		return "no message has gone to a stream that is drained since the change"
+	case before.Stored == status.Sporadic && !stored && site.rejectedConnects() > h.start.rejectedConnects:
+		return "devices are rejected, and no message has been stored since the change"
+	}
+	return ""
+}
+
+// missingProgress checks that the upstream acknowledges records. A drain that has sent them, and waits, reports no error for a while.
+func (h *HealthCheck) missingProgress(site siteState, linger time.Duration) string {
+	if linger > maxLinger {
+		return ""
+	}
+	for _, p := range h.drainedBefore(site) {
+		isSending := p.state == drain.StateDraining || p.state == drain.StateIdle
+		if isSending && p.cursor < p.end && p.cursor <= h.start.partitions[p.id].cursor {
+			return fmt.Sprintf("no record of %s has reached the upstream since the change", p.id)
+		}
+	}
+	return ""
+}
+
+// siteState has the status of the gateways that have answered.
+type siteState []*status.Document
+
+func (s siteState) flow() status.Flow {
+	f := status.Flow{Clients: map[string]int64{}, DeadLetters: s.deadLetters(), IsLimited: s.limit() != ""}
+	isConnected := map[string]bool{}
+	for _, d := range s {
+		for _, l := range d.MQTT.Listeners {
+			if l.Clients > 0 {
+				f.Clients[portOf(l.Address)] += l.Clients
+			}
+		}
+		for _, source := range d.Sources {
+			isConnected[source.URL] = isConnected[source.URL] || source.Connected
+			f.HasSources = f.HasSources || source.Connected
+		}
+		if d.Uplink.State == drain.UplinkUp {
+			f.Uplinks++
+		}
+		now := d.Gateway.Started.Add(time.Duration(d.Gateway.UptimeSeconds * float64(time.Second)))
+		if q := d.Quarantine; q != nil && now.Sub(q.Last).Abs() < deadLetterAge {
+			f.DeadLetters = -1
+		}
+		f.HasKafkaClients = f.HasKafkaClients || d.Kafka != nil && d.Kafka.Clients > 0
+		f.ReadsCommands = f.ReadsCommands || d.Downlink != nil && d.Downlink.IsReading
+		f.Traffic = status.Traffic{Stored: max(f.Traffic.Stored, d.Traffic.Stored), Drained: max(f.Traffic.Drained, d.Traffic.Drained)}
+	}
+	maps.DeleteFunc(isConnected, func(_ string, is bool) bool { return is })
+	f.IdleSources = slices.Sorted(maps.Keys(isConnected))
+	for _, p := range s.rejections() {
+		f.Rejected = append(f.Rejected, namesOf(p)...)
+	}
+	for _, p := range s.partitions() {
+		if f.Uplinks > 0 && p.isForUpstream && p.isStuck() {
+			f.Stuck = append(f.Stuck, p.id.String())
+		}
+	}
+	return f
+}
+
+func portOf(address string) string {
+	_, port, _ := net.SplitHostPort(address)
+	return port
+}
+
+func sum(counts map[string]int64) (total int64) {
+	for _, n := range counts {
+		total += n
+	}
+	return total
+}
+
+func (s siteState) listensOn(port string) bool {
+	return slices.ContainsFunc(s, func(d *status.Document) bool {
+		return slices.ContainsFunc(d.MQTT.Listeners, func(l status.Listener) bool { return portOf(l.Address) == port })
+	})
+}
+
+// rejections returns the problems of clients that may connect, but not publish or subscribe.
+func (s siteState) rejections() (all []mqtt.Problem) {
+	for _, d := range s {
+		for _, p := range d.MQTT.Problems {
+			if (p.Kind == mqtt.MessagesRefused || p.Kind == mqtt.SubscriptionsRefused) && len(namesOf(p)) > 0 {
+				all = append(all, p)
+			}
+		}
+	}
+	return all
+}
+
+// limit returns the description of a limit that clients have reached, or "".
+func (s siteState) limit() string {
+	for _, d := range s {
+		for _, p := range d.MQTT.Problems {
+			if p.Kind == mqtt.DevicesLimited || p.Kind == mqtt.ShareUsedUp {
+				return p.Reason
+			}
+		}
+	}
+	return ""
+}
+
+// namesOf returns the names by which a problem is recognized later. A client may have a new id for each connection.
+func namesOf(p mqtt.Problem) (names []string) {
+	for _, name := range [][2]string{{"client", p.Client}, {"topic", p.Topic}} {
+		if name[1] != "" {
+			names = append(names, fmt.Sprintf("%s %.80q", name[0], name[1]))
+		}
+	}
+	return names
+}
+
+func (s siteState) rejectedConnects() (n int64) {
+	for _, d := range s {
+		n += d.MQTT.ConnectsRefused
+	}
+	return n
+}
+
+func (s siteState) deadLetters() (n int64) {
+	for _, d := range s {
+		if d.Quarantine != nil {
+			n += d.Quarantine.Records
+		}
+	}
+	return n
+}
+
+// uplinkError returns ": " and the error of a gateway that does not reach the upstream, or "".
+func (s siteState) uplinkError() string {
+	for _, d := range s {
+		if d.Uplink.LastError != "" {
+			return ": " + d.Uplink.LastError
+		}
+	}
+	return ""
+}
+
+// partition is the state of a partition across the site.
+type partition struct {
+	id                         metadata.PartitionID
+	isOfClients, isForUpstream bool
+	end                        int64 // the high watermark
+
+	// From the gateway that drains it.
+	cursor        int64
+	state, reason string
+}
+
+func (p *partition) isStuck() bool {
+	return p.state == drain.StateStopped || p.state == drain.StateRetrying || p.state == drain.StateOff
+}
+
+func (s siteState) partitions() map[metadata.PartitionID]partition {
+	all := map[metadata.PartitionID]partition{}
+	for _, d := range s {
+		for stream, p := range d.Partitions() {
+			if metadata.IsReserved(stream.Name) && stream.Name != metadata.AuditStream {
+				continue
+			}
+			id := stream.ID(p)
+			one, ok := all[id]
+			if !ok {
+				one = partition{id: id, isOfClients: stream.IsOfClients(), isForUpstream: !stream.SiteOnly, state: drain.StateOff}
+			}
+			one.end = max(one.end, p.HighWatermark)
+			if d.Drains(p) {
+				one.cursor, one.state, one.reason = p.Cursor, cmp.Or(p.State, drain.StateOff), p.Reason
+			}
+			all[id] = one
+		}
+	}
+	return all
+}
+
+// grownSince reports whether clients have added records to any stream, and to one that goes upstream.
+func (s siteState) grownSince(earlier map[metadata.PartitionID]partition) (stored, drained bool) {
+	for id, p := range s.partitions() {
+		if p.isOfClients && p.end > earlier[id].end {
+			stored, drained = true, drained || p.isForUpstream
+		}
+	}
+	return stored, drained
+}

@@ -1,0 +1,129 @@
+package rollout
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/config"
+	settings "cistern/agent/config/siteconfig"
+	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore/table"
+	"cistern/segstore/table/tabletest"
+)
+
+// siteOfOne is a site whose only member is the gateway of the test.
+type siteOfOne struct{ Site }
+
+func (siteOfOne) ID() string              { return "a site" }
+func (siteOfOne) Alive() []string         { return nil }
+func (siteOfOne) Agreed() *metadata.Image { return metadata.NewImage() }
+func (siteOfOne) CheckMajority() error    { return nil }
+
+// TestOnlyOperatorsChangeSettings: a thief has the site's key, so its gateway can write to all tables. The others ignore
+// settings without an operator's signature, and older ones of an operator.
+func TestOnlyOperatorsChangeSettings(t *testing.T) {
+	t.Parallel()
+	key, err := operator.Generate("anna")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := config.Default()
+	c.Gateway.Name, c.Site.Operators = "g", []string{key.Public().String()}
+	folder, err := settings.Open(t.TempDir(), func(config.Config) error { return errors.New("this test only reads the table") })
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := OpenSettings(Gateway{Config: &c, Site: siteOfOne{}}, folder, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
+
+	document := func(revision int64, confirmed bool, text string, signed bool) *settings.Document {
+		d := &settings.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
+		if signed {
+			d.Sign(key)
+		}
+		return d
+	}
+	put := func(name string, d *settings.Document) {
+		t.Helper()
+		value, err := d.Pack()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := s.table.Put(await.Context(t), name, value); err != nil {
+			t.Fatal(err)
+		}
+	}
+	confirmed := func() int64 {
+		site, err := s.get(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if site.Confirmed == nil {
+			return 0
+		}
+		return site.Confirmed.Revision
+	}
+
+	if err := s.propose(await.Context(t), document(1, false, "log.level = 'warn'", false), true); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {
+		t.Errorf("an order without a signature: got %v, want ErrSignature with its cure", err)
+	}
+	put(keyConfirmed, document(9, true, "log.level = 'warn'", false))
+	stolen := document(9, false, "log.level = 'warn'", true) // signed for a trial, and never confirmed
+	stolen.Confirmed = true
+	put(keyConfirmed, stolen)
+	elsewhere := document(9, true, "log.level = 'warn'", true)
+	elsewhere.Site = "another site"
+	elsewhere.Sign(key)
+	put(keyConfirmed, elsewhere)
+	if got := confirmed(); got != 0 {
+		t.Errorf("settings without a valid signature: got revision %d, want none", got)
+	}
+	put(keyConfirmed, document(2, true, "", true))
+	put(keyConfirmed, document(1, true, "log.level = 'warn'", true))
+	put(keyConfirmed, document(3, true, "log.level = 'warn'", false))
+	if got := confirmed(); got != 2 {
+		t.Errorf("after an old document and one without signature: got revision %d, want 2", got)
+	}
+
+	// Two operators have got revision 3 for their changes, from different gateways.
+	put(keyProposed, document(3, false, "log.level = 'warn'", true))
+	if err := s.confirm(await.Context(t), document(3, true, "log.level = 'error'", true)); !errors.Is(err, errOtherSettings) {
+		t.Errorf("confirmation of settings that were not on trial: got %v", err)
+	}
+	if err := s.put(await.Context(t), keyConfirmed, document(2, true, "log.level = 'warn'", true)); !errors.Is(err, errOtherSettings) {
+		t.Errorf("second document with the same revision: got %v", err)
+	}
+
+	if err := s.table.Put(await.Context(t), keyReport+"removed", []byte(`{"revision": 1}`)); err != nil {
+		t.Fatal(err)
+	}
+	site, err := s.get(t.Context())
+	if _, isListed := site.Reports["removed"]; err != nil || isListed {
+		t.Errorf("got the reports %v, %v, want none of a gateway that was removed from the site", site.Reports, err)
+	}
+}
+
+// A change of a stream that a Kafka client has made keeps the settings that the client has chosen.
+func TestMissingKeys(t *testing.T) {
+	usual := metadata.DefaultStreamConfig("history")
+	was := usual
+	was.Partitions, was.RetentionTime, was.MinInsync = 6, 30*24*time.Hour, 2
+	for _, test := range []struct {
+		keys string
+		was  metadata.StreamConfig
+		want string
+	}{
+		{"acks = 1", usual, ""},
+		{"acks = 1", was, "stream.history.partitions=6 stream.history.retention=720h0m0s stream.history.min_insync=2"},
+		{"retention = '1h'", was, "stream.history.partitions=6 stream.history.min_insync=2"},
+		{"partitions = 6\nretention = '720h0m0s'\nmin_insync = 2", was, ""},
+	} {
+		d := &settings.Document{Text: "[[stream]]\nname = 'history'\n" + test.keys}
+		if got := missingKeys(d.Streams()["history"], test.was, usual); got != test.want {
+			t.Errorf("%s: got %q, want %q", test.keys, got, test.want)
+		}
+	}
+}

@@ -1,0 +1,99 @@
+package rollout
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"sync"
+	"time"
+
+	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/status"
+	"cistern/gossip/base/atomicfile"
+)
+
+// Updates carries out the orders for updates.
+type Updates struct {
+	update.System
+	gateway Gateway
+	atStart string // ID of the last attempt when this process started
+
+	mu     sync.Mutex
+	health *HealthCheck // nil before the first check
+}
+
+// NewUpdates returns nil unless this process is the service of the Debian package.
+func NewUpdates(g Gateway) *Updates {
+	system := update.System(os.Getenv(update.RootEnv))
+	if system == "" {
+		return nil
+	}
+	return &Updates{System: system, gateway: g, atStart: system.Last().ID}
+}
+
+// HandleOrders lets a server carry out the orders for updates.
+func (u *Updates) HandleOrders(server *status.Server) {
+	server.ReceiveUpdate = u.Receive
+	status.GetUpdateState.Handle(server, u.State)
+	status.GetFlow.Handle(server, func(ctx context.Context) (*status.Flow, error) { return new(u.gateway.Observe(ctx)), nil })
+	status.InstallUpdate.Handle(server, u.install)
+}
+
+// baselineFile is in the data directory, and has an upgradeBaseline. The new version reads it.
+const baselineFile = "upgrade-baseline.json"
+
+// upgradeBaseline is what flowed before the upgrade to a version.
+type upgradeBaseline struct {
+	Version string      `json:"version"`
+	Flow    status.Flow `json:"flow"`
+}
+
+func (u *Updates) baselinePath() string {
+	return filepath.Join(u.gateway.Config.Gateway.Data, baselineFile)
+}
+
+// install carries out status.InstallUpdate.
+func (u *Updates) install(ctx context.Context, o status.InstallOrder) error {
+	if o.Before == nil {
+		o.Before = new(u.gateway.Observe(ctx))
+	}
+	err := atomicfile.Write(u.baselinePath(), func(f *os.File) error { return json.NewEncoder(f).Encode(upgradeBaseline{o.Version, *o.Before}) })
+	if err != nil && !reflect.ValueOf(*o.Before).IsZero() {
+		return fmt.Errorf("the health check can't be prepared; --force upgrades without it: %w", err)
+	}
+	return u.Install(ctx, o.Version)
+}
+
+// missingFlow returns the result of the health check for the version on trial.
+func (u *Updates) missingFlow(ctx context.Context, version string) string {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.health == nil {
+		var b upgradeBaseline
+		if text, _ := os.ReadFile(u.baselinePath()); json.Unmarshal(text, &b) != nil || b.Version != version {
+			b = upgradeBaseline{} // the previous version has no health check
+		}
+		u.health = &HealthCheck{Before: b.Flow}
+	}
+	return u.health.Missing(time.Now(), u.gateway.Documents(ctx), u.gateway.Config.Uplink.Linger)
+}
+
+// State carries out status.GetUpdateState.
+func (u *Updates) State(ctx context.Context) (*status.UpdateState, error) {
+	last := u.Last() // first: the installer writes a result after it has changed the package
+	installed, err := u.Installed(ctx)
+	s := &status.UpdateState{Package: installed, Gateway: u.gateway.Config.Gateway.Name, Last: last, Missing: u.gateway.state().missing()}
+	switch {
+	case last.Result != update.Trying:
+	case last.ID != u.atStart:
+		s.Missing = []string{"the new version has not started yet"}
+	case len(s.Missing) == 0:
+		if missing := u.missingFlow(ctx, last.Version); missing != "" {
+			s.Missing = []string{missing}
+		}
+	}
+	return s, err
+}

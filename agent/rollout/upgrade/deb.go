@@ -1,0 +1,121 @@
+package upgrade
+
+import (
+	"archive/tar"
+	"bufio"
+	"compress/gzip"
+	"errors"
+	"fmt"
+	"io"
+	"net/textproto"
+	"os"
+	"path"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/klauspost/compress/zstd"
+	"github.com/ulikunitz/xz"
+)
+
+// Package identifies a Debian package of Cistern.
+type Package struct {
+	Version      string `json:"version"`      // in Debian's format
+	Architecture string `json:"architecture"` // armhf, arm64 or amd64
+	// Installation is only set by System.Installed. It differs on each gateway, and after each installation or rollback.
+	Installation string `json:"installation,omitempty"`
+}
+
+// Errors of ReadPackage.
+var (
+	ErrNotPackage = errors.New("not a Debian package")
+	ErrTruncated  = errors.New("the package ends too soon: copy it again")
+)
+
+// A package is an ar archive: see deb(5). Each member has a header with its name and its size as text.
+const (
+	arMagic       = "!<arch>\n"
+	arHeaderBytes = 60
+	// controlBytesMax limits the unpacked archive with the control file and the package's scripts.
+	controlBytesMax = 1 << 20
+)
+
+// validField matches Debian's versions and architectures. These become part of file names and messages.
+var validField = regexp.MustCompile(`^[0-9A-Za-z][0-9A-Za-z.+~:-]{0,127}$`)
+
+// ReadPackage reads the control file of a package, and checks that the package is complete. It does not use dpkg, which
+// macOS and Windows lack.
+func ReadPackage(file string) (Package, error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return Package{}, err
+	}
+	defer f.Close()
+	fields, err := readArchive(f)
+	p := Package{Version: fields.Get("Version"), Architecture: fields.Get("Architecture")}
+	switch {
+	case err != nil:
+		return Package{}, fmt.Errorf("%s: %w", file, err)
+	case fields.Get("Package") != "cistern":
+		return Package{}, fmt.Errorf("%s: this is the package %.80q, not cistern", file, fields.Get("Package"))
+	case !validField.MatchString(p.Version) || !validField.MatchString(p.Architecture):
+		return Package{}, fmt.Errorf("%s: %w: invalid version %.80q or architecture %.80q", file, ErrNotPackage, p.Version, p.Architecture)
+	}
+	return p, nil
+}
+
+// readArchive returns the fields of a package's control file.
+func readArchive(f io.ReaderAt) (fields textproto.MIMEHeader, err error) {
+	header := make([]byte, arHeaderBytes)
+	if _, err := f.ReadAt(header[:len(arMagic)], 0); err != nil || string(header[:len(arMagic)]) != arMagic {
+		return nil, ErrNotPackage
+	}
+	for at := int64(len(arMagic)); ; {
+		if _, err := f.ReadAt(header, at); err != nil {
+			return nil, ErrTruncated
+		}
+		name := strings.TrimRight(string(header[:16]), " /")
+		size, err := strconv.ParseInt(strings.TrimSpace(string(header[48:58])), 10, 64)
+		if err != nil || size < 0 {
+			return nil, ErrNotPackage
+		}
+		at += arHeaderBytes
+		if _, err := f.ReadAt(header[:1], at+size-1); err != nil {
+			return nil, ErrTruncated
+		}
+		switch {
+		case strings.HasPrefix(name, "control.tar"):
+			if fields, err = readControl(io.NewSectionReader(f, at, size), path.Ext(name)); err != nil {
+				return nil, fmt.Errorf("%w: %s: %w", ErrNotPackage, name, err)
+			}
+		case strings.HasPrefix(name, "data.tar"): // the last member
+			return fields, nil
+		}
+		at += size + size%2
+	}
+}
+
+// readControl returns the fields of the control file in a tar archive, whose name has that extension.
+func readControl(r io.Reader, extension string) (_ textproto.MIMEHeader, err error) {
+	switch extension {
+	case ".gz":
+		r, err = gzip.NewReader(r)
+	case ".xz":
+		r, err = xz.NewReader(r)
+	case ".zst":
+		r, err = zstd.NewReader(r, zstd.WithDecoderConcurrency(1)) // so it has no goroutines to close
+	}
+	if err != nil {
+		return nil, err
+	}
+	for archive := tar.NewReader(io.LimitReader(r, controlBytesMax)); ; {
+		file, err := archive.Next()
+		if err != nil {
+			return nil, err
+		}
+		if path.Clean(file.Name) == "control" {
+			text := io.MultiReader(archive, strings.NewReader("\n\n")) // an empty line ends a header
+			return textproto.NewReader(bufio.NewReader(text)).ReadMIMEHeader()
+		}
+	}
+}

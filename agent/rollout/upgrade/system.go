@@ -1,0 +1,198 @@
+package upgrade
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"strings"
+	"time"
+
+	owner "cistern/agent/host/privdrop"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/retry"
+)
+
+// RootEnv is the environment variable with the System. The package's service sets it to "/".
+const RootEnv = "CISTERN_PACKAGE_ROOT"
+
+// ErrNoPackage is the error of a gateway that has no System.
+var ErrNoPackage = errors.New("this gateway does not run as the service of the Debian package: replace its program or container instead")
+
+// BytesMax limits a package. It waits in memory, in /run.
+const BytesMax = 64 << 20
+
+// Paths below a System. The installer and its units have the same ones.
+const (
+	publicPath   = "etc/cistern/" + PublicFile
+	receivedPath = "run/cistern/update.deb"
+	orderPath    = "run/cistern/install"
+	attemptPath  = "var/lib/cistern-update/last"
+	dpkgPath     = "var/lib/dpkg"
+	fileListPath = dpkgPath + "/info/cistern.list" // dpkg writes it at each installation
+	machinePath  = "etc/machine-id"
+)
+
+// orderInterval is the interval at which Install checks whether the installer has begun.
+const orderInterval = 100 * time.Millisecond
+
+// Results of an Attempt.
+const (
+	Trying     = "trying"
+	Good       = "good"
+	RolledBack = "rolled back" // also if the package was never installed
+)
+
+// Attempt is the installer's record of an update.
+type Attempt struct {
+	ID      string    `json:"id"` // differs for each attempt
+	Version string    `json:"version"`
+	Result  string    `json:"result"`
+	Why     string    `json:"why,omitempty"` // the reason of a rollback
+	At      time.Time `json:"at"`            // of the result
+}
+
+// System is the root folder of a system on which the package is installed.
+type System string
+
+func (s System) path(name string) string { return filepath.Join(string(s), name) }
+
+// Installed returns the package that is installed.
+func (s System) Installed(ctx context.Context) (p Package, err error) {
+	out, err := exec.CommandContext(ctx, "dpkg-query", "--admindir", s.path(dpkgPath), "-W", "-f", "${Version} ${Architecture}", "cistern").Output()
+	if err == nil {
+		_, err = fmt.Sscan(string(out), &p.Version, &p.Architecture)
+	}
+	if err != nil {
+		return p, fmt.Errorf("`dpkg-query -W cistern` has failed: %w", err)
+	}
+	p.Installation = s.installation(p.Version)
+	return p, nil
+}
+
+// installation returns Package.Installation, or "" if dpkg has no record of it. It is made of files that only root can change.
+func (s System) installation(version string) string {
+	list, err := os.Stat(s.path(fileListPath))
+	if err != nil {
+		return ""
+	}
+	machine, _ := os.ReadFile(s.path(machinePath)) // tells copies of one image apart
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %d", machine, version, list.ModTime().UnixNano()))
+	return hex.EncodeToString(sum[:16])
+}
+
+// Last returns the last attempt. It is the zero value if there was none since the package was installed by hand.
+func (s System) Last() (a Attempt) {
+	text, err := os.ReadFile(s.path(attemptPath))
+	lines := strings.SplitN(string(text), "\n", 4)
+	if err != nil || len(lines) < 4 {
+		return a
+	}
+	a = Attempt{ID: lines[0], Version: lines[1], Result: lines[2], Why: strings.TrimSpace(lines[3])}
+	if info, err := os.Stat(s.path(attemptPath)); err == nil {
+		a.At = info.ModTime()
+	}
+	return a
+}
+
+// Receive stores a package for Install, if Verify accepts it. Calls must not overlap.
+func (s System) Receive(ctx context.Context, file io.Reader, signature string) error {
+	if _, err := s.publicKeys(); err != nil { // before the upload, which may be slow
+		return err
+	}
+	// Not atomicfile.Write: it would block all other writes of the agent while the file arrives.
+	received := s.path(receivedPath)
+	f, err := os.Create(received + ".new")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name()) // no effect once renamed
+	_, err = io.Copy(f, file)
+	if err = errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	if err := s.Verify(ctx, f.Name(), signature); err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(f.Name(), received), atomicfile.WriteBytes(received+SignatureSuffix, []byte(signature)))
+}
+
+func (s System) publicKeys() (PublicKeys, error) {
+	file := s.path(publicPath)
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("this gateway accepts no updates: run `sudo install -m 644 %s /%s/` on it; `cistern update keygen` makes that file",
+			PublicFile, path.Dir(publicPath))
+	}
+	if owner.IsRoot() {
+		if err := owner.CheckRootOnly(file); err != nil {
+			return nil, err
+		}
+	}
+	return ReadPublicKeys(file)
+}
+
+// Verify returns an error unless a package may replace the installed one: it is Cistern for this architecture, a key in PublicFile
+// has signed it, and it is not older, or else the signature is for a downgrade of this very installation. Errors include
+// ErrSignature, those of ReadPackage, and for root owner.ErrNotRootOnly.
+func (s System) Verify(ctx context.Context, file, signature string) error {
+	keys, err := s.publicKeys()
+	if err != nil {
+		return err
+	}
+	namespace, err := keys.Verify(file, signature)
+	if err != nil {
+		return err
+	}
+	next, err := ReadPackage(file)
+	if err != nil {
+		return err
+	}
+	now, err := s.Installed(ctx)
+	if err != nil {
+		return err
+	}
+	switch {
+	case next.Architecture != now.Architecture:
+		return fmt.Errorf("the package is for %s, and this gateway needs %s", next.Architecture, now.Architecture)
+	case now.Installation != "" && namespace == DowngradeNamespace(now.Installation):
+		return nil
+	case strings.HasPrefix(namespace, downgradePrefix):
+		return errors.New("the signature allows a downgrade of another gateway, or of an earlier installation: sign the package again")
+	case namespace != Namespace:
+		return fmt.Errorf("the signature has the namespace %.80q: sign the package with -n %s", namespace, Namespace)
+	case exec.CommandContext(ctx, "dpkg", "--compare-versions", next.Version, "ge", now.Version).Run() != nil:
+		return fmt.Errorf("version %s is older than %s, which runs, and may have faults that were corrected since: to install it, add --downgrade %[1]s",
+			next.Version, now.Version)
+	}
+	return nil
+}
+
+// Install orders the installation of the received package, which has to have that version. It returns when the installer has
+// begun. Last has the result. If ctx ends before, the order is withdrawn.
+func (s System) Install(ctx context.Context, version string) error {
+	before := s.Last()
+	if before.Result == Trying {
+		return fmt.Errorf("version %s is still on trial", before.Version)
+	}
+	if p, err := ReadPackage(s.path(receivedPath)); err != nil || p.Version != version {
+		return fmt.Errorf("the gateway no longer has the package of version %.80s: it has restarted, or got another one", version)
+	}
+	if err := atomicfile.WriteBytes(s.path(orderPath), nil); err != nil {
+		return err
+	}
+	for s.Last().ID == before.ID {
+		// ctx also ends when the installer restarts the gateway.
+		if retry.Sleep(ctx, orderInterval) != nil && s.Last().ID == before.ID {
+			_ = os.Remove(s.path(orderPath)) // an error means that the installer has just taken it
+			return errors.New("the installer has not begun: the card may be full; see `systemctl status cistern-update.path cistern-update.service` on the gateway")
+		}
+	}
+	return nil
+}

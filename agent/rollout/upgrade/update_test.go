@@ -1,0 +1,254 @@
+package upgrade_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	owner "cistern/agent/host/privdrop"
+	update "cistern/agent/rollout/upgrade"
+	updatetest "cistern/agent/rollout/upgrade/upgradetest"
+	"cistern/gossip/base/await"
+)
+
+func newKeys(t *testing.T) (dir string) {
+	dir = t.TempDir()
+	await.NoError(t, update.WriteKeys(dir))
+	return dir
+}
+
+// signed returns a package and its signature.
+func signed(t *testing.T, keys, version, architecture string) ([]byte, string) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "p.deb")
+	updatetest.WritePackage(t, path, version, architecture)
+	content, err := os.ReadFile(path)
+	await.NoError(t, err)
+	return content, sign(t, keys, content, update.Namespace)
+}
+
+func sign(t *testing.T, keys string, content []byte, namespace string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "p.deb")
+	await.NoError(t, os.WriteFile(path, content, 0o600))
+	signer, err := update.ReadSigner(filepath.Join(keys, update.PrivateFile))
+	await.NoError(t, err)
+	signature, err := signer.Sign(path, namespace)
+	await.NoError(t, err)
+	return signature
+}
+
+// Keys and signatures of ssh-keygen work here, and ours work there.
+func TestOpenSSH(t *testing.T) {
+	if _, err := exec.LookPath("ssh-keygen"); err != nil {
+		t.Skip(err)
+	}
+	for _, kind := range []string{"ours", "ed25519", "ecdsa", "rsa"} {
+		dir := t.TempDir()
+		shell := func(script string) {
+			t.Helper()
+			c := exec.Command("sh", "-ec", script)
+			c.Dir = dir
+			if out, err := c.CombinedOutput(); err != nil {
+				t.Fatalf("%s: %s: %v\n%s", kind, script, err, out)
+			}
+		}
+		if kind == "ours" {
+			await.NoError(t, update.WriteKeys(dir))
+		} else {
+			shell(`ssh-keygen -q -N '' -f update.key -t ` + kind + `; echo "cistern namespaces=\"git,cistern-*\" $(cat update.key.pub)" >update.pub`)
+		}
+		await.NoError(t, os.WriteFile(filepath.Join(dir, "ours.sig"), []byte(sign(t, dir, []byte("package"), update.Namespace)), 0o600))
+		shell(`printf package >p; ssh-keygen -Y verify -f update.pub -I cistern -n cistern-update -s ours.sig <p
+			ssh-keygen -Y sign -n cistern-update -f update.key p`)
+		keys, err := update.ReadPublicKeys(filepath.Join(dir, update.PublicFile))
+		await.NoError(t, err)
+		signature, err := update.ReadSignature(filepath.Join(dir, "p"))
+		await.NoError(t, err)
+		if namespace, err := keys.Verify(filepath.Join(dir, "p"), signature); err != nil || namespace != update.Namespace {
+			t.Errorf("%s: got the namespace %q, %v", kind, namespace, err)
+		}
+		_, err = keys.Verify(filepath.Join(dir, "p"), sign(t, dir, []byte("package"), "file"))
+		if isRestricted := kind != "ours"; errors.Is(err, update.ErrSignature) != isRestricted {
+			t.Errorf("%s: another namespace: got %v, want an error: %t", kind, err, isRestricted)
+		}
+	}
+}
+
+func TestPublicKeysWithErrors(t *testing.T) {
+	line, err := os.ReadFile(filepath.Join(newKeys(t), update.PublicFile))
+	await.NoError(t, err)
+	key := strings.TrimPrefix(string(line), "cistern ")
+	for text, want := range map[string]string{
+		"# none\n":                            "f has no key",
+		"\n" + key:                            "f:2: not a name and an SSH public key",
+		"cistern-update-pub-1:AAAA":           "f:1: not a name and an SSH public key",
+		"me cert-authority " + key:            `f:1: the option "cert-authority" is not supported`,
+		`me valid-before="20200101" ` + key:   "is not supported",
+		`me namespaces="*,!cistern-*" ` + key: "is not supported",
+	} {
+		if _, err := update.ParsePublicKeys("f", []byte(text)); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%q: got %v, want %q", text, err, want)
+		}
+	}
+}
+
+// The signature for a downgrade is void once it was used, also when the gateway is back at the same version.
+func TestDowngradeCannotBeReplayed(t *testing.T) {
+	keys := newKeys(t)
+	s := updatetest.Start(t, "2.0", keys, func(string) string { return "" })
+	install := func(content []byte, signature, version string) {
+		t.Helper()
+		await.NoError(t, s.Receive(t.Context(), bytes.NewReader(content), signature))
+		await.NoError(t, s.Install(t.Context(), version))
+		await.True(t, func() bool { return s.Last().Result == update.Good }, "version %s", version)
+	}
+	now, err := s.Installed(t.Context())
+	await.NoError(t, err)
+	older, _ := signed(t, keys, "1.0", "arm64")
+	downgrade := sign(t, keys, older, update.DowngradeNamespace(now.Installation))
+	install(older, downgrade, "1.0")
+	newer, signature := signed(t, keys, "2.0", "arm64")
+	install(newer, signature, "2.0")
+	if err := s.Receive(t.Context(), bytes.NewReader(older), downgrade); !strings.Contains(fmt.Sprint(err), "an earlier installation") {
+		t.Errorf("got %v, want that the signature is void", err)
+	}
+}
+
+func TestRootTrustsOnlyItsOwnKeys(t *testing.T) {
+	if !owner.IsRoot() {
+		t.Skip("needs root")
+	}
+	for _, name := range []string{"etc/cistern", "etc/cistern/update.pub"} {
+		keys := newKeys(t)
+		s := updatetest.Start(t, "1.0", keys, func(string) string { return "" })
+		await.NoError(t, os.Chown(filepath.Join(string(s), name), 65534, 65534))
+		if err := s.Verify(t.Context(), "", ""); !errors.Is(err, owner.ErrNotRootOnly) {
+			t.Errorf("%s belongs to the service: got %v, want %v", name, err, owner.ErrNotRootOnly)
+		}
+	}
+}
+
+func TestKeysAreNotReplaced(t *testing.T) {
+	for _, removed := range []string{update.PrivateFile, update.PublicFile} {
+		keys := newKeys(t)
+		await.NoError(t, os.Remove(filepath.Join(keys, removed)))
+		err := update.WriteKeys(keys)
+		if left, _ := os.ReadDir(keys); !errors.Is(err, fs.ErrExist) || len(left) != 1 {
+			t.Errorf("without %s: got %v and the files %v, want fs.ErrExist and no new file", removed, err, left)
+		}
+	}
+}
+
+// Each compression of dpkg-deb can be read. No part of a package is taken for a whole one.
+func TestReadPackage(t *testing.T) {
+	if _, err := exec.LookPath("dpkg-deb"); err != nil {
+		t.Skip(err)
+	}
+	root, path := t.TempDir(), filepath.Join(t.TempDir(), "p.deb")
+	await.NoError(t, os.Mkdir(filepath.Join(root, "DEBIAN"), 0o755))
+	await.NoError(t, os.Chmod(filepath.Join(root, "DEBIAN"), 0o755))
+	build := func(name, compression string) {
+		control := "Package: " + name + "\nVersion: 1:1.0~rc1+2\nArchitecture: armhf\nMaintainer: m\nDescription: d\n Version: 7\n"
+		await.NoError(t, os.WriteFile(filepath.Join(root, "DEBIAN/control"), []byte(control), 0o644))
+		await.NoError(t, exec.Command("dpkg-deb", "-Z"+compression, "--build", root, path).Run())
+	}
+	for _, compression := range []string{"none", "zstd", "xz", "gzip"} {
+		build("cistern", compression)
+		if p, err := update.ReadPackage(path); err != nil || p != (update.Package{Version: "1:1.0~rc1+2", Architecture: "armhf"}) {
+			t.Errorf("%s: got %+v, %v", compression, p, err)
+		}
+	}
+	info, err := os.Stat(path)
+	await.NoError(t, err)
+	for size := info.Size() - 2; size >= 0; size-- { // the last byte may be padding
+		await.NoError(t, os.Truncate(path, size))
+		if _, err := update.ReadPackage(path); !errors.Is(err, update.ErrTruncated) && !errors.Is(err, update.ErrNotPackage) {
+			t.Fatalf("the first %d bytes: got %v, want that the package is incomplete", size, err)
+		}
+	}
+	build("mosquitto", "gzip")
+	if _, err := update.ReadPackage(path); err == nil || !strings.Contains(err.Error(), `"mosquitto", not cistern`) {
+		t.Errorf("got %v, want the name of the other package", err)
+	}
+}
+
+// A package that Receive refuses can't be installed, and takes no memory.
+func TestReceiveRefuses(t *testing.T) {
+	keys := newKeys(t)
+	s := updatetest.Start(t, "1.10", keys, func(string) string { return "" })
+	good, signature := signed(t, keys, "1.11", "arm64")
+	changed := bytes.Clone(good)
+	changed[len(changed)-1] ^= 1
+	_, stranger := signed(t, newKeys(t), "1.11", "arm64")
+	older, olderSignature := signed(t, keys, "1.9", "arm64")
+	armhf, armhfSignature := signed(t, keys, "1.11", "armhf")
+	other := bytes.Replace(good, []byte("Package: cistern"), []byte("Package: openssh"), 1)
+	for name, test := range map[string]struct {
+		file            io.Reader
+		signature, want string
+	}{
+		"changed":           {bytes.NewReader(changed), signature, update.ErrSignature.Error()},
+		"another key":       {bytes.NewReader(good), stranger, update.ErrSignature.Error()},
+		"no signature":      {bytes.NewReader(good), "", "not a signature"},
+		"interrupted":       {iotest.TimeoutReader(bytes.NewReader(good)), signature, "timeout"},
+		"older":             {bytes.NewReader(older), olderSignature, "add --downgrade 1.9"},
+		"another downgrade": {bytes.NewReader(older), sign(t, keys, older, update.DowngradeNamespace("")), "of another gateway"},
+		"another namespace": {bytes.NewReader(good), sign(t, keys, good, "file"), "-n cistern-update"},
+		"another package":   {bytes.NewReader(other), sign(t, keys, other, update.Namespace), "not cistern"},
+		"armhf":             {bytes.NewReader(armhf), armhfSignature, "this gateway needs arm64"},
+	} {
+		if err := s.Receive(t.Context(), test.file, test.signature); err == nil || !strings.Contains(err.Error(), test.want) {
+			t.Errorf("%s: got %v, want %q", name, err, test.want)
+		}
+		if left, _ := os.ReadDir(filepath.Join(string(s), "run/cistern")); len(left) > 0 {
+			t.Errorf("%s: left behind: %v", name, left)
+		}
+	}
+	await.NoError(t, os.Remove(filepath.Join(string(s), "etc/cistern/update.pub")))
+	if err := s.Receive(t.Context(), bytes.NewReader(good), signature); err == nil || !strings.Contains(err.Error(), "update.pub /etc/cistern/") {
+		t.Errorf("without a key: got %v, want the place for one", err)
+	}
+}
+
+func TestInstall(t *testing.T) {
+	keys, verdict := newKeys(t), make(chan string)
+	s := updatetest.Start(t, "1.0", keys, func(string) string { return <-verdict })
+	file, signature := signed(t, keys, "1.1", "arm64")
+	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(file), signature))
+	if err := s.Install(t.Context(), "1.2"); err == nil {
+		t.Error("Install takes the package of another version")
+	}
+	await.NoError(t, s.Install(t.Context(), "1.1"))
+	if err := s.Install(t.Context(), "1.1"); err == nil || !strings.Contains(err.Error(), "on trial") {
+		t.Errorf("during the trial: got %v, want a refusal", err)
+	}
+	verdict <- "no network"
+	await.True(t, func() bool { return s.Last().Result == update.RolledBack }, "the rollback")
+	if last := s.Last(); last.Version != "1.1" || last.Why != "no network" || last.At.IsZero() {
+		t.Errorf("got %+v, want version, reason and time", last)
+	}
+}
+
+// An order that no installer takes is withdrawn. Otherwise the gateway would restart later, without an evacuation.
+func TestInstallWithoutInstaller(t *testing.T) {
+	root := t.TempDir()
+	inbox := filepath.Join(root, "run/cistern")
+	await.NoError(t, os.MkdirAll(inbox, 0o700))
+	updatetest.WritePackage(t, filepath.Join(inbox, "update.deb"), "1.1", "arm64")
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	err := update.System(root).Install(ctx, "1.1")
+	if _, missing := os.Stat(filepath.Join(inbox, "install")); err == nil || missing == nil {
+		t.Errorf("got %v, and the order is there: %t; want an error and no order", err, missing == nil)
+	}
+}

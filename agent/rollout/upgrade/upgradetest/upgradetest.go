@@ -1,0 +1,107 @@
+// Package upgradetest has packages, and a system with a fake installer, for tests. cross/e2e/deb tests the real installer.
+package upgradetest
+
+import (
+	"archive/tar"
+	"bytes"
+	"crypto/rand"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	update "cistern/agent/rollout/upgrade"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/retry"
+)
+
+// WritePackage writes a package of a megabyte, which has only a control file that is valid.
+func WritePackage(t testing.TB, path, version, architecture string) {
+	t.Helper()
+	var control bytes.Buffer
+	text, archive := controlFile(version, architecture), tar.NewWriter(&control)
+	await.NoError(t, archive.WriteHeader(&tar.Header{Name: "./control", Size: int64(len(text))}))
+	_, err := archive.Write([]byte(text))
+	await.NoError(t, err)
+	await.NoError(t, archive.Close())
+	member := func(name string, content []byte) string {
+		return fmt.Sprintf("%-48s%-10d`\n%s", name, len(content), content)
+	}
+	deb := "!<arch>\n" + member("debian-binary", []byte("2.0\n")) + member("control.tar", control.Bytes()) + member("data.tar", make([]byte, 1<<20))
+	await.NoError(t, os.WriteFile(path, []byte(deb), 0o644))
+}
+
+func controlFile(version, architecture string) string {
+	return fmt.Sprintf("Package: cistern\nVersion: %s\nArchitecture: %s\nMaintainer: a test\nDescription: a test\n", version, architecture)
+}
+
+// Start returns a system with a version for arm64, which trusts the public key in the folder keys. Its installer runs until the test
+// ends. For each update it calls trial, which returns the reason for a rollback, or "". Without dpkg the test is skipped.
+func Start(t testing.TB, version, keys string, trial func(version string) (why string)) update.System {
+	t.Helper()
+	if _, err := exec.LookPath("dpkg-query"); err != nil {
+		t.Skip(err)
+	}
+	s := &system{t, t.TempDir()}
+	public, err := os.ReadFile(filepath.Join(keys, update.PublicFile))
+	await.NoError(t, err)
+	s.write("etc/cistern/"+update.PublicFile, string(public))
+	await.NoError(t, os.MkdirAll(filepath.Join(s.root, "run/cistern"), 0o700))
+	s.install(version)
+	var running sync.WaitGroup
+	running.Go(func() {
+		for retry.Sleep(t.Context(), 10*time.Millisecond) == nil {
+			if os.Remove(filepath.Join(s.root, "run/cistern/install")) == nil {
+				version = s.try(version, trial)
+			}
+		}
+	})
+	t.Cleanup(running.Wait)
+	return update.System(s.root)
+}
+
+type system struct {
+	t    testing.TB
+	root string
+}
+
+// try installs the received package on trial, and returns the version that stays.
+func (s *system) try(former string, trial func(string) string) string {
+	p, err := update.ReadPackage(filepath.Join(s.root, "run/cistern/update.deb"))
+	if err != nil {
+		s.t.Error(err)
+	}
+	id := rand.Text()
+	record := func(result, why string) {
+		s.write("var/lib/cistern-update/last", fmt.Sprintf("%s\n%s\n%s\n%s\n", id, p.Version, result, why))
+	}
+	record(update.Trying, "")
+	s.install(p.Version)
+	if why := trial(p.Version); why != "" {
+		s.install(former)
+		record(update.RolledBack, why)
+		return former
+	}
+	record(update.Good, "")
+	return p.Version
+}
+
+func (s *system) install(version string) {
+	s.write("var/lib/dpkg/status", controlFile(version, "arm64")+"Status: install ok installed\n")
+	s.write("var/lib/dpkg/info/cistern.list", "")
+}
+
+func (s *system) write(name, text string) {
+	path := filepath.Join(s.root, name)
+	err := os.MkdirAll(filepath.Dir(path), 0o755)
+	if err == nil {
+		err = atomicfile.WriteBytes(path, []byte(text))
+	}
+	if err != nil {
+		s.t.Error(err)
+	}
+}

@@ -1,0 +1,96 @@
+package invite
+
+import (
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/gossip/base/await"
+	port "cistern/gossip/transport"
+	"cistern/gossip/transport/sitekey"
+)
+
+// Each cut and each changed character of a code is noticed before a connection is made.
+func TestCode(t *testing.T) {
+	for _, address := range []string{"10.0.0.11:7611", "10.0.0.11:9", "[fd00::11]:7611", "gateway-1.example:7611"} {
+		code := newCode(address)
+		text := code.Text()
+		if got, err := Parse(" " + text + "\n"); got != code || err != nil || strings.ContainsAny(text, "[] ") {
+			t.Errorf("%s: got %v, %v; want %v", text, got, err, code)
+		}
+		for i := range text {
+			other := map[bool]string{true: "2", false: "1"}[text[i] == '1']
+			for _, wrong := range []string{text[:i], text[:i] + text[i+1:], text[:i] + other + text[i+1:]} {
+				if _, err := Parse(wrong); err == nil {
+					t.Errorf("%s is accepted for %s", wrong, text)
+				}
+			}
+		}
+	}
+}
+
+func TestInvitation(t *testing.T) {
+	p, err := port.Listen("127.0.0.1:0", sitekey.Key{1}, "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.Logger = slog.New(slog.DiscardHandler)
+	go p.Run(t.Context())
+	h := &Host{Port: p, Address: p.Addr().String(), Logger: p.Logger, Offer: func() (*Offer, error) { return &Offer{Site: "shed"}, nil }}
+	open := func(valid time.Duration) Code {
+		code, err := h.Open(valid)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return code
+	}
+	short := open(time.Millisecond)
+	await.True(t, func() bool { return h.open.Load() == 0 }, "the invitation to expire")
+	long := open(time.Hour)
+	for range 2 {
+		if offer, own, err := Fetch(t.Context(), long); err != nil || offer.Site != "shed" || own != "127.0.0.1" {
+			t.Errorf("got %+v, %q, %v; want the offer", offer, own, err)
+		}
+	}
+	for name, code := range map[string]Code{"expired": short, "made up": newCode(h.Address)} {
+		if _, _, err := Fetch(t.Context(), code); !errors.Is(err, ErrEnded) {
+			t.Errorf("%s: got %v, want ErrEnded", name, err)
+		}
+	}
+	for range openMax - 1 {
+		open(time.Hour)
+	}
+	if _, err := h.Open(time.Hour); err == nil {
+		t.Errorf("more than %d invitations are open", openMax)
+	}
+	if _, _, err := Fetch(t.Context(), newCode("127.0.0.1:1")); !errors.Is(err, ErrUnreachable) {
+		t.Errorf("closed port: got %v, want ErrUnreachable", err)
+	}
+}
+
+func TestCodeChoosesTheUpdateKeys(t *testing.T) {
+	own, forged := &Offer{UnverifiedUpdateKeys: []byte("own")}, &Offer{UnverifiedUpdateKeys: []byte("forged")}
+	fromHost := newCode("10.0.0.11:7611").Pin(forged.UnverifiedUpdateKeys)
+	code, err := Parse(fromHost.Pin(own.UnverifiedUpdateKeys).Text())
+	await.NoError(t, err)
+	if keys, err := code.UpdateKeys(own); string(keys) != "own" || err != nil {
+		t.Errorf("the pinned keys: got %q, %v", keys, err)
+	}
+	if keys, err := code.UpdateKeys(forged); keys != nil || !errors.Is(err, ErrOtherKeys) {
+		t.Errorf("other keys: got %q, %v, want %v", keys, err, ErrOtherKeys)
+	}
+	if keys, err := fromHost.Pin(nil).UpdateKeys(forged); keys != nil || err != nil {
+		t.Errorf("without a pin: got %q, %v, want none", keys, err)
+	}
+}
+
+// A person pastes the code into a command for root.
+func TestCodeIsOneWordForAShell(t *testing.T) {
+	for _, host := range []string{"a;id", "$(id)", "a b", "--config=x", "a\nid"} {
+		if _, err := Parse(newCode(host + ":7611").Text()); err == nil {
+			t.Errorf("the host %q is accepted", host)
+		}
+	}
+}

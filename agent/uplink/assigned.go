@@ -1,0 +1,218 @@
+package uplink
+
+import (
+	"bytes"
+	"context"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/replica"
+)
+
+// drainEpochs are the epochs in which the site has assigned a partition's drain to this gateway. If one of them changes,
+// another gateway may have drained in between.
+type drainEpochs struct{ leader, epoch int32 } // leader epoch and drain epoch
+
+// handOverPause is the pause before a gateway begins a drain that it gets from a living gateway. By then the former one
+// has stopped, and its last batches were answered or have timed out.
+const handOverPause = drain.StopGrace
+
+// checkInterval is how often Run checks the assignments and the cursors while the metadata does not change.
+const checkInterval = time.Second
+
+// Run drains the partitions that the site assigns to this gateway, until ctx ends.
+func (c *Cursors) Run(ctx context.Context) error {
+	changed, cancel := c.cfg.Quorum.Watch()
+	defer cancel()
+	tick := retry.NewTicker(checkInterval)
+	defer tick.Stop()
+	defer c.ending.Wait()
+	for {
+		c.update()
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-changed:
+		case <-c.ended:
+		case <-tick.C:
+			c.writeDue(ctx)
+		}
+	}
+}
+
+// update begins and ends drains as the site has assigned them.
+func (c *Cursors) update() {
+	c.noteLeader(time.Now())
+	c.follow(c.cfg.Quorum.Image(), c.assignedDrains(), time.Now())
+}
+
+// cutOffAfter is the time without a raft leader after which another gateway may drain this one's partitions.
+// Elections take less.
+const cutOffAfter = 5 * time.Second
+
+// noteLeader notes the time if this gateway knows the raft leader.
+func (c *Cursors) noteLeader(now time.Time) {
+	if leader, _ := c.cfg.Quorum.Leader(); leader != "" {
+		c.mu.Lock()
+		c.leaderAt = now
+		c.mu.Unlock()
+	}
+}
+
+// IsCutOff reports whether this gateway has had no raft leader for cutOffAfter.
+func (c *Cursors) IsCutOff() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.Since(c.leaderAt) > cutOffAfter
+}
+
+// follow ends the drains that are no longer assigned to this gateway, and begins the assigned ones. It does not wait for
+// them.
+func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionID]drainEpochs, now time.Time) {
+	var begun []*segstore.Log
+	c.mu.Lock()
+	for p, d := range c.drains {
+		if epochs, isOurs := assigned[p]; (!isOurs || epochs != d.drainEpochs) && !d.isEnding {
+			c.stop(p, d)
+		}
+	}
+	for p, epochs := range assigned {
+		d, log := c.drains[p], c.cfg.Store.Log(p)
+		if d == nil {
+			d = &draining{drainEpochs: epochs, from: now}
+			if isHandedOver(image.Drains[p], epochs) {
+				d.from = now.Add(handOverPause)
+			}
+			c.drains[p] = d
+		}
+		if log != nil && !d.isBegun && !now.Before(d.from) {
+			d.isBegun, d.seq, d.isFirst = true, image.Drains[p].Seq, isOfEarlierEra(image.Drains[p], epochs.leader)
+			if metadata.IsAdopted(p.Stream) {
+				d.adopted = log
+			}
+			begun = append(begun, log)
+		}
+	}
+	c.mu.Unlock()
+	for _, log := range begun {
+		tenure := drain.Tenure{Epoch: assigned[log.Partition()].leader}
+		switch p := log.Partition(); {
+		case metadata.IsAdopted(p.Stream): // its records keep the producer ids of their origin
+			tenure.Epoch = drain.EpochForeign
+		case !c.isOwn(p): // copies of a card would share a seed
+			tenure.Seed = logSeed(image, p)
+		}
+		c.begin(log, tenure)
+	}
+}
+
+// isHandedOver reports whether a partition has just got another drainer within a leader epoch. Then the former drainer is
+// alive.
+func isHandedOver(x metadata.Drain, now drainEpochs) bool {
+	return x.Epoch > 0 && x.Seq == 0 && len(x.Cursor) > 0 && x.LeaderEpoch == now.leader
+}
+
+// stop ends a drain. Its last cursor has the drain's epochs, so the site refuses it if another gateway has begun. The
+// caller holds c.mu.
+func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
+	if !d.isBegun {
+		delete(c.drains, p)
+		return
+	}
+	d.isEnding = true
+	ended := c.cfg.Remove(p)
+	c.ending.Go(func() {
+		<-ended
+		c.end(p)
+		retry.Wake(c.ended)
+	})
+}
+
+// begin begins a drain at the site's cursor. That may be lower than the released offset here, if the former drainer has found
+// that the centre lost records.
+func (c *Cursors) begin(log *segstore.Log, tenure drain.Tenure) {
+	p := log.Partition()
+	if at, err := drain.DrainedOffset(c.Get(drain.StateKey(p)), log); err == nil {
+		c.cfg.Replicas.SetCursor(log, at)
+	}
+	if err := c.cfg.Add(log, tenure); err != nil {
+		c.cfg.Logger.Error("partition is not drained", incident.TaskFailed.Attr(), "partition", p, "error", err)
+	}
+}
+
+// assignedDrains returns the partitions that this gateway has to drain: it leads them, or the site has assigned them to it.
+// The replica here has to be in the same leader epoch. Only then all records below its high watermark are confirmed.
+func (c *Cursors) assignedDrains() map[metadata.PartitionID]drainEpochs {
+	image, assigned := c.cfg.Quorum.Image(), map[metadata.PartitionID]drainEpochs{}
+	self, _ := c.cfg.Replicas.Self()
+	canDrainForOthers := c.canDrainForOthers()
+	for name, st := range image.Streams {
+		if !c.cfg.Settings(st.Config).Drains() {
+			continue
+		}
+		for n := range st.Partitions {
+			p := metadata.PartitionID{Stream: name, Partition: int32(n)}
+			by, leader, epoch := image.Drainer(p)
+			if by != self || by == metadata.NoNode || !canDrainForOthers && image.Partition(p).Leader != self {
+				continue
+			}
+			if at, ok := c.cfg.Replicas.Drains(p); ok && at == leader {
+				assigned[p] = drainEpochs{leader, epoch}
+			}
+		}
+	}
+	return assigned
+}
+
+// canDrainForOthers reports whether this gateway may drain partitions that others lead. Without a raft leader, the site may
+// have assigned them to another gateway.
+//
+// With a strict order that does no harm, since the centre takes each record once. With live_first, the next drainer uses
+// another producer id for new records. So a follower without a raft leader has to stop. The next drainer begins only
+// seconds later.
+func (c *Cursors) canDrainForOthers() bool {
+	if !c.cfg.LiveFirst {
+		return true
+	}
+	leader, self := c.cfg.Quorum.Leader()
+	return self || leader != ""
+}
+
+// UpdateReleased sets the released offset of each log from the site's cursors, if neither a drain here nor another replica
+// provides it.
+func (c *Cursors) UpdateReleased(before, image *metadata.Image) {
+	for p, x := range image.Drains {
+		log := c.cfg.Store.Log(p)
+		if log == nil || image.Partition(p) == nil || len(x.Cursor) == 0 || bytes.Equal(before.Drains[p].Cursor, x.Cursor) {
+			continue
+		}
+		if replica.PredatesUncleanElection(log, image.Partition(p)) { // the cursor may be about other records at the same offsets
+			continue
+		}
+		if at, err := drain.DrainedOffset(x.Cursor, log); err == nil && !c.isBegun(p) {
+			c.cfg.Replicas.SetCursor(log, at)
+		}
+	}
+}
+
+func (c *Cursors) isBegun(p metadata.PartitionID) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.drains[p] != nil && c.drains[p].isBegun
+}
+
+// isDraining reports whether a drain of the stream has yet to end here.
+func (c *Cursors) isDraining(stream string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for p := range c.drains {
+		if p.Stream == stream {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,67 @@
+package uplink
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore/replica"
+	"cistern/segstore/vfs/vfstest"
+)
+
+// emptyQuorum has no cursors.
+type emptyQuorum struct{ metadata.Quorum }
+
+func (emptyQuorum) Image() *metadata.Image { return metadata.NewImage() }
+
+// TestFollowAssignments: a gateway stops draining at once when the site assigns a partition to another one. It also begins at
+// once, but after a pause if the former drainer is alive.
+func TestFollowAssignments(t *testing.T) {
+	for _, leader := range []int32{0, 3} {
+		t.Run(fmt.Sprintf("leader epoch %d", leader), func(t *testing.T) { testFollowAssignments(t, leader) })
+	}
+}
+
+func testFollowAssignments(t *testing.T, leader int32) {
+	const partitions = 200
+	store := newStore(t, vfstest.NewPowerCut(), partitions)
+	drainer := drain.New(drain.Config{State: store.State()})
+	c := NewCursors(CursorsConfig{Store: store, Replicas: replica.NewManager(replica.Config{Store: store}), Quorum: emptyQuorum{}, Remove: drainer.Remove,
+		Add: func(log drain.Log, tenure drain.Tenure) error { return drainer.Add(log, tenure) }})
+	image, now := metadata.NewImage(), time.Now()
+	all := func(d drainEpochs) map[metadata.PartitionID]drainEpochs {
+		assigned := map[metadata.PartitionID]drainEpochs{}
+		for n := range int32(partitions) {
+			assigned[metadata.PartitionID{Stream: "s", Partition: n}] = d
+		}
+		return assigned
+	}
+	step := func(name string, assigned map[metadata.PartitionID]drainEpochs, at time.Duration, want int) {
+		t.Helper()
+		c.follow(image, assigned, now.Add(at))
+		if n := countDrains(drainer, partitions); n != want {
+			t.Errorf("%s: %d partitions are drained, want %d", name, n, want)
+		}
+		c.ending.Wait()
+	}
+	step("this gateway leads all", all(drainEpochs{leader, 0}), 0, partitions)
+	step("another gateway drains all", nil, 0, 0)
+	for p := range all(drainEpochs{}) {
+		image.Drains[p] = metadata.Drain{LeaderEpoch: leader, Epoch: 2, Cursor: []byte("another gateway's")}
+	}
+	step("the other gateway hands over", all(drainEpochs{leader, 2}), 0, 0)
+	step("the other gateway has stopped", all(drainEpochs{leader, 2}), handOverPause, partitions)
+	step("a new leader epoch", all(drainEpochs{leader + 1, 2}), handOverPause, 0)
+	step("the drain of the former epoch has ended", all(drainEpochs{leader + 1, 2}), handOverPause, partitions)
+}
+
+func countDrains(d *drain.Drainer, partitions int32) (n int) {
+	for i := range partitions {
+		if _, ok := d.Cursor(metadata.PartitionID{Stream: "s", Partition: i}); ok {
+			n++
+		}
+	}
+	return n
+}

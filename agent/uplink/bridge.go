@@ -1,0 +1,144 @@
+package uplink
+
+import (
+	"bytes"
+	"math"
+
+	"cistern/bridge/drain/mqttsink"
+	"cistern/bridge/mqtt/client"
+	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
+	"cistern/gossip/metadata"
+)
+
+// Retained is the site's retained messages.
+type Retained interface {
+	// Get returns the committed retained message of a topic, or nil if there is none. The error says that it can't be read now.
+	Get(topic string) (*message.Message, error)
+	// Topics returns the topics with a retained message whose route leads to partition p.
+	Topics(p metadata.PartitionID) ([]string, error)
+}
+
+// bridgeAnchor is the partition whose drainer has the bridge's client id on a site. So the bridge moves with the drain, and needs no election.
+var bridgeAnchor = metadata.PartitionID{Stream: metadata.DefaultStream}
+
+// StartBridge lets a bridge connect, since the gateway can store messages now. s reads its inbound topics, or is nil if it has none.
+func (o *Outbox) StartBridge(s client.Subscriber) { o.subscriber.Store(&s) }
+
+// HasBridgeID reports whether this gateway is the one that connects with the client id of a bridge.
+func (o *Outbox) HasBridgeID() bool {
+	return o.cfg.IsAlone || o.drainsHere(bridgeAnchor) && !o.Cursors.IsCutOff()
+}
+
+// bridgeRole implements mqttsink.Config.Role.
+func (o *Outbox) bridgeRole() mqttsink.Role {
+	subscriber := o.subscriber.Load()
+	switch {
+	case subscriber == nil:
+	case o.HasBridgeID():
+		return mqttsink.Role{Subscriber: *subscriber, Marks: o.isReadBySource()}
+	case o.drainsHere(bridgeAnchor) || o.Cursors.drainsOtherThan(bridgeAnchor) || o.quarantine.isRetrying():
+		// No Local does not cover this second connection.
+		return mqttsink.Role{ClientID: o.ClientID() + "-" + o.config.Gateway.Name, Marks: *subscriber != nil || o.isReadBySource()}
+	}
+	return mqttsink.Role{Standby: true}
+}
+
+// isReadBySource reports whether an [[mqtt.source]] subscribes to topics that the bridge sends to the same broker.
+func (o *Outbox) isReadBySource() bool {
+	m := &o.config.Uplink.MQTT
+	for _, s := range o.config.MQTT.Sources {
+		if s.URL != m.URL {
+			continue
+		}
+		for _, in := range s.Topics {
+			for _, out := range m.Rules().Outbound() {
+				if packet.Overlap(in.RemoteFilter(), out.RemoteFilter()) {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// isCurrent implements mqttsink.Config.IsCurrent. In doubt it is false, since an old value must not replace a newer one upstream.
+func (o *Outbox) isCurrent(topic string, payload []byte) bool {
+	m, err := o.cfg.Retained.Get(topic)
+	if m == nil {
+		return err == nil && len(payload) == 0
+	}
+	return bytes.Equal(m.Payload, payload)
+}
+
+// logEnd implements mqttsink.Config.LogEnd.
+func (o *Outbox) logEnd(p metadata.PartitionID) int64 {
+	if log := o.store.Log(p); log != nil {
+		return log.EndOffset()
+	}
+	return math.MaxInt64
+}
+
+// IsInBacklog reports whether this gateway's drain has yet to send the record of a message.
+func (o *Outbox) IsInBacklog(m *message.Message) bool {
+	if o.Drain == nil {
+		return false
+	}
+	backlog, _ := o.Drain.Undrained(m.Partition, m.Offset+1) // none if the partition is not drained here
+	return len(backlog) > 0 && backlog[len(backlog)-1].To > m.Offset
+}
+
+// HasBacklog reports whether this gateway's drain has yet to send any record of a partition.
+func (o *Outbox) HasBacklog(p metadata.PartitionID) bool {
+	if o.Drain == nil {
+		return false
+	}
+	backlog, _ := o.Drain.Undrained(p, o.logEnd(p))
+	return len(backlog) > 0
+}
+
+// restorable implements mqttsink.Config.Restorable. It leaves out topics that the bridge also reads, since the broker may have a newer value.
+func (o *Outbox) restorable(yield func(*message.Message) bool) {
+	rules := o.config.Uplink.MQTT.Topics
+	outbound, inbound := rules.ToRemote(), rules.Inbound()
+	isInbound := func(topic string) bool {
+		for _, r := range inbound {
+			if packet.Match(r.LocalFilter(), topic) {
+				return true
+			}
+		}
+		return false
+	}
+	for _, log := range o.store.Logs() {
+		p := log.Partition()
+		if metadata.IsReserved(p.Stream) || !o.drainsHere(p) {
+			continue
+		}
+		topics, err := o.cfg.Retained.Topics(p)
+		if err != nil {
+			o.log.Warn("retained messages are not sent again over the bridge", "partition", p, "error", err)
+		}
+		for _, topic := range topics {
+			if _, rule := outbound.Map(topic); rule == nil || isInbound(topic) {
+				continue
+			}
+			m, _ := o.cfg.Retained.Get(topic)
+			if topic == o.config.Uplink.MQTT.LocalStateTopic { // it still has the state from before this connection
+				m = &message.Message{Topic: topic, Payload: []byte(client.StateUp), QoS: 1}
+			}
+			if m != nil && !o.IsInBacklog(m) && !yield(m) {
+				return
+			}
+		}
+	}
+}
+
+// drainsOtherThan reports whether the site has assigned the drain of any partition but p to this gateway.
+func (c *Cursors) drainsOtherThan(p metadata.PartitionID) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.drains) > 1 || len(c.drains) == 1 && c.drains[p] == nil
+}
+
+// isRetrying reports whether records of the dead-letter queue are being sent again.
+func (q *quarantine) isRetrying() bool { return len(q.sentSets()) > 0 }

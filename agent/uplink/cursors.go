@@ -1,0 +1,311 @@
+package uplink
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/replica"
+)
+
+// How often drain positions are written to the site's metadata. After a crash the next drainer searches the centre for
+// later ones. Each write is one change for all partitions. It writes 20 KB and a few times its own size to the flash of
+// each gateway, because of bbolt.
+const (
+	cursorInterval = 5 * time.Minute
+	// When drains have been idle for cursorQuiet, the last positions are written before the interval ends. Then the
+	// next write is due an interval later, so there are no additional writes.
+	cursorQuiet = 10 * time.Second
+	// After cursorRecords of all partitions together, positions are also written early, but not within cursorPause. The
+	// change is far smaller than so many records.
+	cursorRecords = 250_000
+	cursorPause   = 10 * time.Second
+)
+
+// CursorsConfig is the configuration of Cursors.
+type CursorsConfig struct {
+	Store    *segstore.Store
+	Replicas *replica.Manager
+	Quorum   metadata.Quorum
+	// Propose makes a change of the site's metadata. It returns an error if the change was refused, or may not be made.
+	Propose func(context.Context, metadata.Change) (metadata.Result, error)
+	// Settings returns the settings with which this gateway stores a stream of the site.
+	Settings func(metadata.StreamConfig) metadata.StreamConfig
+	// Add and Remove are those of the drain.Drainer. Only Run calls them.
+	Add       func(drain.Log, drain.Tenure) error
+	Remove    func(metadata.PartitionID) (ended <-chan struct{})
+	LiveFirst bool // the drain has drain.OrderLiveFirst
+	IsAlone   bool // on a site of one
+	Logger    *slog.Logger
+}
+
+// Cursors keeps the drain's cursors in the site's metadata, so that the next drainer of a
+// partition goes on where this gateway stopped. It implements drain.State.
+//
+// PutSync proposes a change at once, with both epochs of the drainer: if two gateways drain a partition, the site refuses
+// the change of the former one. Put waits for the next write. Retention does not need these writes, since the replicas get
+// the released offset with each fetch.
+//
+// A log that no other gateway can ever drain has its cursor in the journal: see isOwn. There a write costs nothing.
+type Cursors struct {
+	cfg    CursorsConfig
+	ending sync.WaitGroup // drains that are being stopped
+	ended  chan struct{}  // gets a value when one has stopped
+
+	mu        sync.Mutex
+	drains    map[metadata.PartitionID]*draining // partitions that this gateway drains
+	leaderAt  time.Time                          // when the raft leader was last known
+	lastWrite time.Time                          // of positions to the site
+	due       time.Time                          // deadline for the next write
+	isEarly   bool                               // the write for this deadline was made before it, when drains were idle
+	lastPut   time.Time                          // when a drain last called Put
+	drained   int64                              // records since the last write
+}
+
+// draining is one partition that this gateway drains.
+type draining struct {
+	drainEpochs
+	from     time.Time // when the drain may begin
+	isBegun  bool
+	isEnding bool
+
+	seq       int64  // sequence number of the last cursor
+	latest    []byte // the newest cursor, until the site has it; then nil
+	latestSeq int64
+	counted   int64 // drained offset at the last count
+
+	adopted *segstore.Log // the log, if it is of an adopted stream and the drain has begun
+
+	isFirst bool // the site has no cursor of the partition yet, or one of an earlier era
+}
+
+// NewCursors returns the cursors of a gateway. Without Run it drains nothing.
+func NewCursors(cfg CursorsConfig) *Cursors {
+	now := time.Now()
+	return &Cursors{cfg: cfg, ended: make(chan struct{}, 1), drains: map[metadata.PartitionID]*draining{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
+}
+
+// partitionOf is the inverse of drain.StateKey.
+func partitionOf(key string) (metadata.PartitionID, error) {
+	stream, number, ok := strings.Cut(strings.TrimPrefix(key, "drain/"), "/")
+	n, err := strconv.ParseInt(number, 10, 32)
+	if !ok || err != nil {
+		return metadata.PartitionID{}, fmt.Errorf("%q is not the key of a drain", key)
+	}
+	return metadata.PartitionID{Stream: stream, Partition: int32(n)}, nil
+}
+
+// isOwn reports whether the log of p is orphaned and not adopted, or belongs to a site of one.
+func (c *Cursors) isOwn(p metadata.PartitionID) bool {
+	return c.cfg.IsAlone || metadata.IsOfGateway(p.Stream)
+}
+
+// Get implements drain.State.
+func (c *Cursors) Get(key string) []byte {
+	p, err := partitionOf(key)
+	switch {
+	case err != nil:
+		return nil
+	case c.isOwn(p):
+		return c.cfg.Store.State().Get(key)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d := c.drains[p]; d != nil && d.latest != nil {
+		return d.latest
+	}
+	start := int64(0)
+	if log := c.cfg.Store.Log(p); log != nil {
+		start = log.StartOffset()
+	}
+	return siteCursor(c.cfg.Store, c.cfg.Quorum.Image(), p, start)
+}
+
+// Put implements drain.State.
+func (c *Cursors) Put(key string, value []byte) {
+	p, err := partitionOf(key)
+	if c.isOwn(p) {
+		c.cfg.Store.State().Put(key, value)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d := c.drains[p]; err == nil && d != nil {
+		d.seq++
+		d.latest, d.latestSeq, c.lastPut = value, d.seq, time.Now()
+		if d.isFirst {
+			d.isFirst, c.due = false, c.lastPut // write it at once: gateways that leave the site need it
+		}
+		if d.adopted != nil && (d.backlog(value) == 0) != (c.cfg.Quorum.Image().Drains[p].Backlog == 0) {
+			c.due = c.lastPut // newer records wait for these, also at other gateways
+		}
+	}
+}
+
+// PutSync implements drain.State. Cursors have sequence numbers, so the site refuses an older one that arrives later.
+func (c *Cursors) PutSync(key string, value []byte) error {
+	p, err := partitionOf(key)
+	if err != nil {
+		return err
+	}
+	if c.isOwn(p) {
+		return c.cfg.Store.State().PutSync(key, value)
+	}
+	c.mu.Lock()
+	d := c.drains[p]
+	if d == nil {
+		c.mu.Unlock()
+		return fmt.Errorf("%s: %w", p, metadata.ErrFencedLeaderEpoch)
+	}
+	d.seq++
+	d.latest = nil // it is older than value
+	put := d.change(p, value, d.seq)
+	c.mu.Unlock()
+	_, err = c.cfg.Propose(context.Background(), metadata.Change{PutDrain: &put})
+	return err
+}
+
+func (d *draining) change(p metadata.PartitionID, value []byte, seq int64) metadata.PutDrain {
+	return metadata.PutDrain{Partition: p, LeaderEpoch: d.leader, Epoch: d.epoch, Cursor: value, Seq: seq, Backlog: d.backlog(value)}
+}
+
+// backlog returns metadata.Drain.Backlog for a cursor.
+func (d *draining) backlog(cursor []byte) int64 {
+	if d.adopted == nil {
+		return 0
+	}
+	n, _ := drain.Backlog(cursor, d.adopted.EndOffset()) // the drain has just encoded it
+	return n
+}
+
+// end forgets a partition that another gateway drains.
+func (c *Cursors) end(p metadata.PartitionID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.drains, p)
+}
+
+// writeDue writes positions to the site when it is time.
+func (c *Cursors) writeDue(ctx context.Context) {
+	c.countDrained()
+	if c.isTime(time.Now()) {
+		c.writeAll(ctx, c.writeToSite)
+	}
+}
+
+// isTime reports whether to write positions now. If so, it sets the next deadline.
+func (c *Cursors) isTime(now time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case !now.Before(c.due), c.drained >= cursorRecords && now.Sub(c.lastWrite) >= cursorPause:
+		c.due, c.isEarly = now.Add(cursorInterval), false
+	case !c.isEarly && c.isQuiet(now):
+		c.due, c.isEarly = c.due.Add(cursorInterval), true
+	default:
+		return false
+	}
+	c.lastWrite, c.drained = now, 0
+	return true
+}
+
+// isQuiet reports whether there are positions to write, and none has changed for a while.
+func (c *Cursors) isQuiet(now time.Time) bool {
+	for _, d := range c.drains {
+		if d.latest != nil {
+			return now.Sub(c.lastPut) >= cursorQuiet
+		}
+	}
+	return false
+}
+
+// WriteLast writes the last positions at a stop, after the drains have ended. Without them, the next drainer would send
+// records again to a centre that can't be searched.
+func (c *Cursors) WriteLast(ctx context.Context) { c.writeAll(ctx, c.writeToSite) }
+
+func (c *Cursors) writeToSite(ctx context.Context, puts []metadata.PutDrain) error {
+	_, err := c.cfg.Propose(ctx, metadata.Change{PutDrains: &metadata.PutDrains{Drains: puts}})
+	if err != nil {
+		c.cfg.Logger.Debug("drain positions were not written to the site", "error", err)
+		if slices.ContainsFunc(puts, func(p metadata.PutDrain) bool { return metadata.IsAdopted(p.Partition.Stream) }) {
+			c.mu.Lock()
+			c.due = time.Now() // see Put
+			c.mu.Unlock()
+		}
+	}
+	return err
+}
+
+func (c *Cursors) writeAll(ctx context.Context, write func(context.Context, []metadata.PutDrain) error) {
+	for _, puts := range c.unwritten() {
+		if write(ctx, puts) != nil {
+			return
+		}
+		c.markWritten(puts)
+	}
+}
+
+// countDrained adds the records that were drained since the last count.
+func (c *Cursors) countDrained() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for p, d := range c.drains {
+		log := c.cfg.Store.Log(p)
+		if log == nil || d.latest == nil {
+			continue
+		}
+		at := log.Released()
+		if d.counted > 0 {
+			c.drained += max(0, at-d.counted)
+		}
+		d.counted = at
+	}
+}
+
+// putBytesMax bounds the cursors of one change, well below the limit of a change. Each
+// cursor counts with putBytesExtra for its encoding.
+const (
+	putBytesMax   = 128 << 10
+	putBytesExtra = 128
+)
+
+// unwritten returns the positions that the site does not have, divided into changes.
+func (c *Cursors) unwritten() (changes [][]metadata.PutDrain) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	size := putBytesMax
+	for p, d := range c.drains {
+		if d.latest == nil {
+			continue
+		}
+		n := len(d.latest) + len(p.Stream) + putBytesExtra
+		if size += n; size > putBytesMax || len(changes[len(changes)-1]) == metadata.DrainsMax {
+			changes, size = append(changes, nil), n
+		}
+		last := &changes[len(changes)-1]
+		*last = append(*last, d.change(p, d.latest, d.latestSeq))
+	}
+	return changes
+}
+
+// markWritten removes positions after they were written, unless there are newer ones.
+func (c *Cursors) markWritten(puts []metadata.PutDrain) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i := range puts {
+		d := c.drains[puts[i].Partition]
+		if d != nil && d.latestSeq == puts[i].Seq && d.leader == puts[i].LeaderEpoch && d.epoch == puts[i].Epoch {
+			d.latest = nil
+		}
+	}
+}
+
+var _ drain.State = (*Cursors)(nil)

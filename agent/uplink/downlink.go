@@ -1,0 +1,57 @@
+package uplink
+
+import (
+	"time"
+
+	"cistern/bridge/downlink"
+	"cistern/bridge/downlink/kafkasource"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/kafkasink"
+	"cistern/gossip/metadata"
+)
+
+// CommandSource returns the reader of the commands upstream, or nil without [downlink]. It does not connect yet.
+func (o *Outbox) CommandSource() (downlink.Source, error) {
+	site := o.config.Gateway.Site
+	topic := o.config.Downlink.TopicOf(site)
+	sink, isKafka := o.sink.(*kafkasink.Sink)
+	if topic == "" || !isKafka {
+		return nil, nil
+	}
+	c, err := o.kafkaConfig()
+	source := &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: commandGroup(site), SiteID: o.siteID, Fallbacks: sink.Fallbacks(),
+		Wait: kafkasink.ProbeInterval - 2*time.Second, Answered: sink.NoteAnswer, Logger: o.log}
+	if c.CreateTopics {
+		source.CreateTopic = sink.CreateTopic
+	}
+	return source, err
+}
+
+// siteID implements kafkasource.Source.SiteID.
+func (o *Outbox) siteID() string {
+	if o.cfg.IsAlone {
+		return o.cfg.InstanceID
+	}
+	return o.site.Image().Site
+}
+
+// commandGroup returns the consumer group that has a site's position in its commands.
+func commandGroup(site string) string { return "cistern/orders:" + site }
+
+// MayReadCommands implements downlink.Config.MayRead. The gateway that drains the receipts reads the commands. It does so outside of
+// the uplink's hours too, but not beyond its daily bytes.
+func (o *Outbox) MayReadCommands() bool {
+	if o.Cursors.IsCutOff() || !o.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
+		return false
+	}
+	state, pacing := o.sink.Uplink().State, o.limiter.Status()
+	return state != drain.UplinkDown && state != drain.UplinkOff && !pacing.IsSpent()
+}
+
+// CentreTime returns the time of the centre. ok is false if it has not reported its time to this process.
+func (o *Outbox) CentreTime() (now time.Time, ok bool) {
+	if sink, ok := o.sink.(*kafkasink.Sink); ok {
+		return sink.CentreTime()
+	}
+	return now, false
+}

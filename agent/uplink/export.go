@@ -1,0 +1,118 @@
+package uplink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"cistern/bridge/drain"
+	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/export"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/replica"
+)
+
+// Export implements export.Source.
+func (o *Outbox) Export(ctx context.Context, q export.Query, emit func(*export.Piece) error) error {
+	logs := slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool {
+		stream, _ := o.store.Stream(log.Partition().Stream)
+		return !isExported(&stream, &q)
+	})
+	if len(logs) == 0 && q.Stream != "" {
+		return fmt.Errorf("there is no stream %q", q.Stream)
+	}
+	if q.Move && slices.ContainsFunc(logs, o.canMove) { // the others have to be exported where they are drained
+		logs = slices.DeleteFunc(logs, func(log *segstore.Log) bool { return !o.canMove(log) })
+	}
+	ranges := make([][]drain.Range, len(logs)) // all of them before the first record is read
+	for i, log := range logs {
+		var err error
+		if ranges[i], err = o.rangesOf(log, &q); err != nil {
+			return err
+		}
+	}
+	shaper, origin := shape.New(shape.Config{BootAt: o.cfg.BootAt}), o.exportOrigin()
+	for i, log := range logs {
+		stream, _ := o.store.Stream(log.Partition().Stream)
+		for _, r := range ranges[i] {
+			err := export.Read(ctx, log, r, shaper, o.codecOf(log.Partition().Stream), func(p *export.Piece) error {
+				p.Origin, p.SiteOnly = origin, !stream.Drains()
+				return emit(p)
+			})
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// isExported reports whether q includes a stream. Streams that were set aside are exported with their original stream,
+// unless q has offsets. A stream that is not drained to the centre is exported only if q has its name.
+func isExported(c *metadata.StreamConfig, q *export.Query) bool {
+	name := c.Name
+	if metadata.IsTable(name) || q.Stream == "" && !c.Drains() { // tables may have secrets
+		return false
+	}
+	if metadata.IsForeign(name) && q.From <= 0 && q.To == 0 {
+		return q.Stream == "" || q.Stream == name || q.Stream == metadata.Origin(name)
+	}
+	return q.Stream == name || q.Stream == "" && !metadata.IsReserved(name)
+}
+
+func (o *Outbox) exportOrigin() export.Origin {
+	return export.Origin{Site: o.config.Gateway.Site, Gateway: o.config.Gateway.Name, Store: fmt.Sprintf("%x", o.store.ID())}
+}
+
+// rangesOf returns the ranges of a partition that q includes.
+func (o *Outbox) rangesOf(log *segstore.Log, q *export.Query) ([]drain.Range, error) {
+	p, to := log.Partition(), log.HighWatermark()
+	if !o.Cursors.isOwn(p) {
+		if _, role := o.cfg.Replicas.RoleOf(p); role == replica.RoleIdle {
+			return nil, fmt.Errorf("%s has no replica here; `cistern partitions` shows where there is one", p)
+		}
+	}
+	if q.To > 0 {
+		to = min(to, q.To)
+	}
+	if q.From != export.Undrained {
+		return []drain.Range{{From: max(q.From, log.StartOffset()), To: to}}, nil
+	}
+	d, err := o.drainerFor(log, q.Move)
+	if err != nil {
+		return nil, err
+	}
+	return d.Undrained(p, to)
+}
+
+// Move implements export.Source.
+func (o *Outbox) Move(ctx context.Context, order export.MoveOrder) (m export.MoveResult, err error) {
+	log := o.store.Log(order.Partition)
+	if log == nil || order.Store != o.exportOrigin().Store {
+		return m, errors.New("the export is of another gateway's records")
+	}
+	d, err := o.drainerFor(log, true)
+	if err == nil {
+		m.Skipped, m.InDoubt, err = d.Move(ctx, order.Partition, order.To, "moved by export "+order.Export)
+	}
+	return m, err
+}
+
+// canMove reports whether this gateway may change the cursor of a log.
+func (o *Outbox) canMove(log *segstore.Log) bool {
+	return o.drainsHere(log.Partition()) || o.Cursors.isOwn(log.Partition())
+}
+
+// drainerFor returns a drainer with the cursor of a partition: this gateway's, or one for the stored cursor. If move is
+// set, it returns an error for a cursor that belongs to the site.
+func (o *Outbox) drainerFor(log *segstore.Log, move bool) (*drain.Drainer, error) {
+	switch p := log.Partition(); {
+	case o.drainsHere(p):
+		return o.Drain, nil
+	case move && !o.canMove(log):
+		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only at the gateway that drains it", p)
+	}
+	return storedDrainer(log, o.Cursors, drain.Tenure{Epoch: drain.EpochStored})
+}

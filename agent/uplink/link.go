@@ -1,0 +1,117 @@
+package uplink
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/bridge/netutil/dialer"
+	"cistern/gossip/base/human"
+)
+
+// A link that drops all packets causes no error, and the timeouts of the sinks have to be long enough for the slowest link. So
+// the status does not wait for them. It shows the uplink as down while the upstream is silent, which disturbs no connection.
+const (
+	// probeAfter is the silence after which the sink checks the upstream. One that responds is only slow. The next Poll
+	// sends the probe, so the response has at least 3 s until downAfter.
+	probeAfter = 2 * time.Second
+	// downAfter is the silence after which the uplink counts as down.
+	downAfter = 10 * time.Second
+)
+
+// silence returns how long the upstream has been silent although it owes a response, and describes the fault.
+func silence(u *drain.Uplink, link dialer.Link, now time.Time) (d time.Duration, what string) {
+	var overdue time.Duration
+	switch awaited := u.Awaited; {
+	case link.IsSaturated: // requests are still on their way, and TCP sees whether they make progress
+	case u.State == drain.UplinkConnecting && !link.AskedAt.IsZero(): // it sends only small requests
+		overdue = now.Sub(link.AskedAt)
+	case u.State == drain.UplinkUp && !awaited.Since.IsZero():
+		overdue = min(now.Sub(awaited.Since), now.Sub(link.HeardAt)) - awaited.Transfer
+	}
+	d = max(link.Silence, overdue)
+	if link.Silence >= probeAfter {
+		return d, "the link drops all packets"
+	}
+	return d, "the upstream, or a proxy on the way, does not respond"
+}
+
+// markIfSilent changes the state to down if the upstream has been silent for too long.
+func markIfSilent(u *drain.Uplink, link dialer.Link, now time.Time) {
+	if u.State != drain.UplinkUp && u.State != drain.UplinkConnecting {
+		return
+	}
+	if d, what := silence(u, link, now); d >= downAfter {
+		u.State, u.Since, u.LastError = drain.UplinkDown, now.Add(-d), fmt.Sprintf("%s (silent for %s)", what, human.Age(d))
+	}
+}
+
+type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
+
+// dial opens a connection of the sink.
+func (o *Outbox) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	if o.testDial != nil {
+		return o.testDial(ctx, network, address)
+	}
+	return o.network.Dial(ctx, network, address)
+}
+
+// addLink adds what is known of the link to the state that the sink reports.
+func (o *Outbox) addLink(u *drain.Uplink) {
+	link := o.network.Link()
+	markIfSilent(u, link, time.Now())
+	u.RoundTripSeconds, u.SaturatedBytesPerSecond = link.RoundTrip.Seconds(), o.load.saturatedRate()
+}
+
+// pollLink does the periodic work of the uplink.
+func (o *Outbox) pollLink() {
+	u, link, now := o.sink.Uplink(), o.network.Link(), time.Now()
+	if d, _ := silence(&u, link, now); u.State == drain.UplinkUp && d >= probeAfter {
+		o.sink.RetryNow()
+	}
+	o.load.add(loadSample{now, link.Delivered, link.IsSaturated})
+	markIfSilent(&u, link, now)
+	o.Drain.SampleBacklogs(u)
+}
+
+// loadSamples is the number of polls that show whether the link is saturated.
+const loadSamples = 5
+
+// linkLoad has the latest samples of the link. It allows concurrent calls.
+type linkLoad struct {
+	mu      sync.Mutex
+	samples []loadSample // oldest first
+}
+
+type loadSample struct {
+	at          time.Time
+	sent        int64 // dialer.Link.Delivered
+	isSaturated bool
+}
+
+func (l *linkLoad) add(s loadSample) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.samples = append(l.samples[max(0, len(l.samples)+1-loadSamples):], s)
+}
+
+// saturatedRate returns the bytes per second that were sent, if the link was saturated in all samples but one at most. Otherwise
+// it returns 0.
+func (l *linkLoad) saturatedRate() float64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	saturated := 0
+	for _, s := range l.samples {
+		if s.isSaturated {
+			saturated++
+		}
+	}
+	if saturated < loadSamples-1 {
+		return 0
+	}
+	first, last := l.samples[0], l.samples[len(l.samples)-1]
+	return max(0, float64(last.sent-first.sent)/last.at.Sub(first.at).Seconds())
+}

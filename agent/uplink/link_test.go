@@ -1,0 +1,59 @@
+package uplink
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/bridge/netutil/dialer"
+)
+
+func TestMarkIfSilent(t *testing.T) {
+	now := time.Now()
+	ago := func(seconds time.Duration) time.Time { return now.Add(-seconds * time.Second) }
+	up := func(seconds time.Duration, bytes int) drain.Uplink {
+		return drain.Uplink{State: drain.UplinkUp, Awaited: drain.Awaited{Since: ago(seconds), Transfer: drain.TransferTime(bytes, 0)}}
+	}
+	const drops, mute = "drops all packets", "does not respond"
+	for name, test := range map[string]struct {
+		uplink drain.Uplink
+		link   dialer.Link
+		want   string // in the error; "": the state stays
+	}{
+		"idle, with a long poll":              {drain.Uplink{State: drain.UplinkUp}, dialer.Link{HeardAt: ago(28), AskedAt: ago(28)}, ""},
+		"first record after an idle hour":     {up(1, 200), dialer.Link{HeardAt: ago(3600), Silence: time.Second}, ""},
+		"short stall":                         {up(9, 200), dialer.Link{HeardAt: ago(9), Silence: 9 * time.Second}, ""},
+		"dead link":                           {up(11, 200), dialer.Link{HeardAt: ago(11), Silence: 10 * time.Second}, drops},
+		"dead link, large request":            {up(10, 1<<20), dialer.Link{HeardAt: ago(10), Silence: 10 * time.Second}, drops},
+		"slow link, large request":            {up(25, 200_000), dialer.Link{HeardAt: ago(25)}, ""},
+		"very slow link, large request":       {up(200, 200_000), dialer.Link{HeardAt: ago(200), IsSaturated: true, Silence: time.Second}, ""},
+		"very slow link that dies":            {up(200, 200_000), dialer.Link{HeardAt: ago(200), IsSaturated: true, Silence: 10 * time.Second}, drops},
+		"proxy that forwards nothing":         {up(12, 2000), dialer.Link{HeardAt: ago(12)}, mute},
+		"slow broker that responds to probes": {up(25, 200), dialer.Link{HeardAt: ago(4)}, ""},
+		"reconnecting after a reset":          {drain.Uplink{State: drain.UplinkConnecting}, dialer.Link{AskedAt: ago(1)}, ""},
+		"reconnecting after a timeout":        {drain.Uplink{State: drain.UplinkConnecting}, dialer.Link{AskedAt: ago(30)}, mute},
+		"down for a known reason":             {drain.Uplink{State: drain.UplinkDown}, dialer.Link{Silence: time.Minute}, ""},
+	} {
+		got, wantState := test.uplink, test.uplink.State
+		if test.want != "" {
+			wantState = drain.UplinkDown
+		}
+		markIfSilent(&got, test.link, now)
+		if got.State != wantState || !strings.Contains(got.LastError, test.want) || test.want == "" && got.LastError != "" {
+			t.Errorf("%s: got %s, %q; want %s, %q", name, got.State, got.LastError, wantState, test.want)
+		}
+	}
+}
+
+func TestSaturatedRate(t *testing.T) {
+	for samples, want := range map[string]float64{"": 0, "xxx": 0, "xxxx": 200, "..xx.xx": 200, "xxxxx..": 0} {
+		var l linkLoad
+		for i, s := range samples {
+			l.add(loadSample{time.Unix(int64(5*i), 0), int64(1000 * i), s == 'x'})
+		}
+		if got := l.saturatedRate(); got != want {
+			t.Errorf("samples %q: got %v bytes/s, want %v", samples, got, want)
+		}
+	}
+}

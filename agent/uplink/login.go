@@ -1,0 +1,64 @@
+package uplink
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+
+	"cistern/agent/config"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/kafka"
+	"cistern/bridge/netutil/dialer"
+)
+
+// openProxy returns the proxy of [uplink.proxy], or nil without a url.
+func openProxy(l *certs.Logins, p *config.Proxy) (*dialer.Proxy, error) {
+	if p.URL == "" {
+		return nil, nil
+	}
+	login, err := l.Open(certs.Client{}, p.PasswordFile)
+	if err != nil {
+		return nil, fmt.Errorf("proxy: %w", err)
+	}
+	return dialer.NewProxy(p.URL, p.User, login.Password)
+}
+
+// KafkaClient returns the settings of the connections to a central Kafka cluster, for a program other than the gateway.
+// name is part of the client id.
+func KafkaClient(u *config.Uplink, name string) (kafka.Config, error) {
+	l := new(certs.Logins)
+	proxy, err := openProxy(l, &u.Proxy)
+	if err != nil {
+		return kafka.Config{}, err
+	}
+	return openKafka(l, &u.Kafka, name, (&dialer.Dialer{Proxy: proxy}).Dial)
+}
+
+// openKafka returns the settings of the connections to a central Kafka cluster. name is that of the gateway.
+func openKafka(l *certs.Logins, k *config.Kafka, name string, dial func(ctx context.Context, network, address string) (net.Conn, error)) (kafka.Config, error) {
+	c := kafka.Config{Brokers: k.Brokers, ClientID: "cistern-" + name, RequestTimeout: k.Timeout, Dial: dial}
+	s := &k.SASL
+	login, err := l.Open(k.TLS, cmp.Or(s.CredentialsFile, s.TokenFile, s.PasswordFile))
+	if err != nil {
+		return c, err
+	}
+	if k.TLS.Enabled {
+		c.TLS = login.TLS
+	}
+	if s.Mechanism == "" {
+		return c, nil
+	}
+	c.SASL = &kafka.SASL{Mechanism: s.Mechanism, User: s.User, Extensions: s.Extensions}
+	if s.TokenURL == "" {
+		c.SASL.Secret = func(context.Context) (string, error) { return login.Password(), nil }
+		return c, nil
+	}
+	trust, err := l.Open(certs.Client{Enabled: true, CAFile: s.CAFile}, "")
+	if err != nil {
+		return c, err
+	}
+	endpoint := &kafka.TokenEndpoint{URL: s.TokenURL, ClientID: s.User, Secret: login.Password, Scope: s.Scope, TLS: trust.TLS, Dial: dial}
+	c.SASL.Secret = endpoint.Token
+	return c, nil
+}

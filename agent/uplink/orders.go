@@ -1,0 +1,255 @@
+package uplink
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+)
+
+// HandleOrders lets a server carry out the orders to the drain.
+func (o *Outbox) HandleOrders(server *status.Server) {
+	status.MoveExported.Handle(server, o.Move)
+	status.PauseDrain.Handle(server, o.PauseDrain)
+	status.SkipDrain.Handle(server, o.SkipDrain)
+	status.RetryDrain.Handle(server, o.RetryDrain)
+	status.ListReplayable.Handle(server, o.ListReplayable)
+	server.Replay = o.Replay
+}
+
+// selected returns the partitions of an order.
+func (o *Outbox) selected(stream string, partition int32) (ids []metadata.PartitionID, err error) {
+	known := false
+	for _, c := range o.streams() {
+		if stream != "" && c.Name != stream && metadata.Origin(c.Name) != stream { // a stream includes its orphaned logs
+			continue
+		}
+		known = true
+		for n := range c.Partitions {
+			if partition == status.AllPartitions || n == partition {
+				ids = append(ids, metadata.PartitionID{Stream: c.Name, Partition: n})
+			}
+		}
+	}
+	switch {
+	case !known && stream != "":
+		return nil, fmt.Errorf("there is no stream %q; `cistern status` lists them", stream)
+	case len(ids) == 0 && stream != "":
+		return nil, fmt.Errorf("stream %q has no partition %d", stream, partition)
+	}
+	return ids, nil
+}
+
+// drainer returns the name of the gateway that drains a partition, or "" if none is known.
+func (o *Outbox) drainer(p metadata.PartitionID) string {
+	if o.drainsHere(p) {
+		return o.config.Gateway.Name
+	}
+	image := o.site.Image()
+	if by, _, _ := image.Drainer(p); by != metadata.NoNode && o.cfg.Stream(p.Stream).Drains() {
+		return image.NameOf(by)
+	}
+	return ""
+}
+
+// Partitions can move to another gateway while they are paused or resumed, or a gateway may have just failed. So an order
+// is tried several times.
+const (
+	pauseTries = 5
+	pauseRetry = time.Second
+)
+
+// PauseDrain carries out status.PauseDrain. The cursor of a partition has the state, so it stays paused when another
+// gateway takes over its drain.
+func (o *Outbox) PauseDrain(ctx context.Context, order status.PauseOrder) (answer status.PauseAnswer, err error) {
+	order.Here = order.Here || o.cfg.IsAlone
+	if o.Drain == nil && order.Here {
+		return answer, status.ErrNoUplink
+	}
+	left, err := o.drainedPartitions(order.Stream, order.Partition)
+	if err != nil {
+		return answer, err
+	}
+	tries := pauseTries
+	if order.Here {
+		tries = 1
+	}
+	hasUplink := func(d status.DrainedAt) bool { return d.Error != status.ErrNoUplink.Error() }
+	for try := range tries {
+		if try > 0 && retry.Sleep(ctx, pauseRetry) != nil {
+			break
+		}
+		done, failed := o.pauseOnce(ctx, order, left)
+		answer.Done, answer.Elsewhere = append(answer.Done, done...), failed
+		left = slices.DeleteFunc(left, func(p metadata.PartitionID) bool { return slices.Contains(done, p.String()) })
+		if !slices.ContainsFunc(failed, hasUplink) {
+			break // another attempt can't do more
+		}
+		if err := o.site.CheckMajority(); err != nil {
+			if len(answer.Done) == 0 {
+				return answer, err
+			}
+			break
+		}
+	}
+	if len(answer.Done) == 0 && len(answer.Elsewhere) > 0 && !slices.ContainsFunc(answer.Elsewhere, hasUplink) {
+		return answer, status.ErrNoUplink
+	}
+	slices.Sort(answer.Done)
+	return answer, nil
+}
+
+// pauseOnce tries once to pause or resume partitions, also at the other gateways of the site.
+func (o *Outbox) pauseOnce(ctx context.Context, order status.PauseOrder, all []metadata.PartitionID) (done []string, failed []status.DrainedAt) {
+	done, failed = o.pauseHere(ctx, all, order.On)
+	if !order.Here {
+		var others []string
+		others, failed = o.pauseElsewhere(ctx, order, failed)
+		done = append(done, others...)
+	}
+	for i := range failed {
+		failed[i].Error = cmp.Or(failed[i].Error, "its drain has not begun")
+	}
+	return done, failed
+}
+
+// drainedPartitions returns the partitions of an order whose records go to the centre.
+func (o *Outbox) drainedPartitions(stream string, partition int32) ([]metadata.PartitionID, error) {
+	all, err := o.selected(stream, partition)
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(p metadata.PartitionID) bool { return !o.isDrained(p.Stream) })
+	if len(all) == 0 && stream != "" {
+		return nil, fmt.Errorf("the records of stream %q stay on the site", stream)
+	}
+	return all, nil
+}
+
+// isDrained reports whether the records of a stream go to the centre.
+func (o *Outbox) isDrained(stream string) bool {
+	if metadata.IsOfGateway(stream) {
+		c, _ := o.store.Stream(stream)
+		return c.Drains()
+	}
+	return o.cfg.Stream(stream).Drains()
+}
+
+// pauseHere pauses or resumes the partitions that this gateway drains, all at the same time.
+func (o *Outbox) pauseHere(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []status.DrainedAt) {
+	errs := make([]error, len(all))
+	var pausing sync.WaitGroup
+	for i, p := range all {
+		if o.drainsHere(p) {
+			pausing.Go(func() { errs[i] = o.pause(ctx, p, on) })
+		} else {
+			errs[i] = errElsewhere
+		}
+	}
+	pausing.Wait()
+	for i, p := range all {
+		at := status.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
+		switch {
+		case errs[i] == nil:
+			done = append(done, at.Partition)
+			continue
+		case o.Drain == nil && at.Gateway == o.config.Gateway.Name:
+			at.Error = status.ErrNoUplink.Error()
+		case errs[i] != errElsewhere:
+			at.Error = errs[i].Error()
+		}
+		failed = append(failed, at)
+	}
+	return done, failed
+}
+
+// pause pauses or resumes a partition that this gateway drains. The site stores that, which needs a majority.
+func (o *Outbox) pause(ctx context.Context, p metadata.PartitionID, on bool) error {
+	if !metadata.IsOfGateway(p.Stream) {
+		if err := o.site.CheckMajority(); err != nil {
+			return err
+		}
+	}
+	return o.Drain.Pause(ctx, p, on)
+}
+
+var errElsewhere = errors.New("another gateway drains the partition")
+
+// SkipDrain carries out status.SkipDrain.
+func (o *Outbox) SkipDrain(ctx context.Context, order status.SkipOrder) (status.SkipAnswer, error) {
+	if order.To < status.SkipToEnd {
+		return status.SkipAnswer{}, fmt.Errorf("no such offset: %d", order.To)
+	}
+	if order.Stream == metadata.QuarantineStream {
+		return o.skipQuarantined(&order)
+	}
+	p := metadata.PartitionID{Stream: order.Stream, Partition: order.Partition}
+	if order.Partition < 0 {
+		return status.SkipAnswer{}, fmt.Errorf("no such partition: %d", order.Partition)
+	}
+	if _, err := o.selected(order.Stream, order.Partition); err != nil {
+		return status.SkipAnswer{}, err
+	}
+	log := o.store.Log(p)
+	switch {
+	case o.Drain == nil && (o.cfg.IsAlone || o.drainer(p) == o.config.Gateway.Name):
+		return status.SkipAnswer{}, status.ErrNoUplink
+	case !o.drainsHere(p) || log == nil:
+		return status.SkipAnswer{}, fmt.Errorf("%s; ask there", status.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})
+	}
+	to := order.To
+	if to == status.SkipToEnd {
+		to = log.HighWatermark()
+	}
+	if to > log.HighWatermark() {
+		return status.SkipAnswer{}, fmt.Errorf("%s is confirmed up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
+	}
+	skipped, err := o.Drain.Skip(ctx, p, to, order.Why, order.Try)
+	if err != nil {
+		return status.SkipAnswer{}, err
+	}
+	answer := status.SkipAnswer{First: skipped.First, Next: skipped.Next, Records: skipped.Records}
+	if skipped.Records > 0 {
+		answer.FirstTime, _ = batchTimes(log, skipped.First)
+		_, answer.LastTime = batchTimes(log, skipped.Next-1)
+	}
+	return answer, nil
+}
+
+// pauseElsewhere pauses or resumes partitions at the gateways that drain them.
+func (o *Outbox) pauseElsewhere(ctx context.Context, order status.PauseOrder, left []status.DrainedAt) (done []string, failed []status.DrainedAt) {
+	var gateways []string
+	for _, p := range left {
+		if p.Gateway != "" && p.Gateway != o.config.Gateway.Name && !slices.Contains(gateways, p.Gateway) {
+			gateways = append(gateways, p.Gateway)
+		}
+	}
+	order.Here = true
+	for _, r := range status.Ask(o.site, gateways, func(c *status.Client) (status.PauseAnswer, error) { return status.PauseDrain.Send(ctx, c, order) }) {
+		for i := range left {
+			p := &left[i]
+			if p.Gateway != r.Gateway {
+				continue
+			}
+			if r.Err != nil {
+				p.Error = r.Err.Error()
+			}
+			for _, failed := range r.Answer.Elsewhere {
+				if failed.Partition == p.Partition {
+					p.Error = failed.Error
+				}
+			}
+			if slices.Contains(r.Answer.Done, p.Partition) {
+				done = append(done, p.Partition)
+			}
+		}
+	}
+	return done, slices.DeleteFunc(left, func(p status.DrainedAt) bool { return slices.Contains(done, p.Partition) })
+}

@@ -1,0 +1,114 @@
+package uplink
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/bridge/export"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+const threePartitions = "[[stream]]\nname = 'mqtt'\npartitions = 3\n"
+
+// withUplink configures an uplink that does not connect.
+const withUplink = "[uplink.kafka]\nbrokers = ['127.0.0.1:1']\n" + threePartitions
+
+func TestPauseOrders(t *testing.T) {
+	a := open(t, withUplink)
+	for _, test := range []struct {
+		order status.PauseOrder
+		done  int    // partitions
+		want  string // part of the error
+	}{
+		{status.PauseOrder{Partition: status.AllPartitions, On: true}, 3, ""},
+		{status.PauseOrder{Stream: "mqtt", Partition: 1}, 1, ""},
+		{status.PauseOrder{Stream: "mqtt", Partition: status.AllPartitions}, 3, ""},
+		{status.PauseOrder{Stream: "mqtt", Partition: 3}, 0, "no partition 3"},
+		{status.PauseOrder{Stream: "other", Partition: status.AllPartitions}, 0, `no stream "other"`},
+	} {
+		answer, err := a.PauseDrain(t.Context(), test.order)
+		if len(answer.Done) != test.done || (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
+			t.Errorf("%+v: got %+v, %v; want %d partitions and %q", test.order, answer, err, test.done, test.want)
+		}
+		paused := 0
+		for _, p := range a.status().Streams[0].Partitions {
+			if p.Paused {
+				paused++
+			}
+		}
+		wantPaused := 0
+		if test.order.On {
+			wantPaused = 3
+		}
+		if test.done == 3 && paused != wantPaused {
+			t.Errorf("%+v: got %d paused partitions, want %d", test.order, paused, wantPaused)
+		}
+	}
+}
+
+func TestSkipOrders(t *testing.T) {
+	a := open(t, withUplink)
+	p := metadata.PartitionID{Stream: "mqtt", Partition: 1}
+	for i := range 5 {
+		a.append(t, p, batch.Record{Timestamp: 1_700_000_000_000 + int64(i)*1000})
+	}
+	order := status.SkipOrder{Stream: "mqtt", Partition: 1, To: 3, Try: true, Why: "a test"}
+	want := status.SkipAnswer{First: 0, Next: 3, Records: 3, FirstTime: time.UnixMilli(1_700_000_000_000).UTC(), LastTime: time.UnixMilli(1_700_000_002_000).UTC()}
+	for range 2 { // a trial changes nothing
+		if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
+			t.Errorf("trial: got %+v, %v; want %+v", got, err, want)
+		}
+	}
+	order.Try = false
+	if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
+	}
+	if s := a.status().Streams[0].Partitions[1]; s.Cursor != 3 || s.Skipped != 3 || s.Backlog.Records != 2 {
+		t.Errorf("status after 3 of 5 records were skipped: got %+v, want cursor 3 and 2 records in the backlog", s)
+	}
+	order.To = status.SkipToEnd
+	if got, err := a.SkipDrain(t.Context(), order); err != nil || got.First != 3 || got.Next != 5 {
+		t.Errorf("skip to the end: got %+v, %v; want offsets 3 to 5", got, err)
+	}
+	for _, wrong := range []status.SkipOrder{
+		{Stream: "mqtt", Partition: 1, To: 6}, {Stream: "mqtt", Partition: 3, To: 1}, {Stream: "mqtt", Partition: -1, To: 1}, {Stream: "other"},
+		{Stream: "mqtt", Partition: 1, To: -2},
+	} {
+		if got, err := a.SkipDrain(t.Context(), wrong); err == nil {
+			t.Errorf("%+v: got %+v, want an error", wrong, got)
+		}
+	}
+}
+
+// TestOrdersWithoutUplink: without an uplink, orders to the drain are errors. But records can be moved by an export, and
+// stay drained after a restart.
+func TestOrdersWithoutUplink(t *testing.T) {
+	a := open(t, threePartitions)
+	p := metadata.PartitionID{Stream: "mqtt", Partition: 0}
+	for range 5 {
+		a.append(t, p, batch.Record{Value: []byte("v")})
+	}
+	if _, err := a.PauseDrain(t.Context(), status.PauseOrder{Partition: status.AllPartitions, On: true}); !errors.Is(err, status.ErrNoUplink) {
+		t.Errorf("pause: got %v, want %v", err, status.ErrNoUplink)
+	}
+	order := status.SkipOrder{Stream: "mqtt", To: 4}
+	if _, err := a.SkipDrain(t.Context(), order); !errors.Is(err, status.ErrNoUplink) {
+		t.Errorf("skip: got %v, want %v", err, status.ErrNoUplink)
+	}
+	move := export.MoveOrder{Store: a.exportOrigin().Store, Partition: p, To: 4}
+	if got, err := a.Move(t.Context(), move); err != nil || len(got.Skipped) != 1 || got.Skipped[0] != (drain.Range{From: 0, To: 4}) {
+		t.Errorf("move: got %+v, %v; want offsets 0 to 4", got, err)
+	}
+	if b := a.status().Streams[0].Backlog; b.Records != 1 {
+		t.Errorf("backlog: got %+v, want 1 record", b)
+	}
+	a.close()
+	if b := openWith(t, a.config).status().Streams[0].Backlog; b.Records != 1 {
+		t.Errorf("backlog after a restart: got %+v, want 1 record", b)
+	}
+}

@@ -1,0 +1,387 @@
+package uplink
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/replica"
+)
+
+// OrphansConfig is the configuration of Orphans.
+type OrphansConfig struct {
+	CursorsConfig
+	Cursors *Cursors       // of this gateway
+	Drain   *drain.Drainer // nil without an uplink
+	// DrainOf returns the state of a gateway's uplink, as in drain.Uplink.State, and whether its drain has stopped. The state
+	// of NoNode, or of a gateway that is not alive, is drain.UplinkDown.
+	DrainOf func(metadata.NodeID) (uplink string, isStopped bool)
+}
+
+// Orphans takes care of a gateway's orphaned streams: logs from before it joined its site, and logs that the site continued without.
+//
+//	orphaned ──rename──▶ awaiting adoption ──metadata.Adopt──▶ adopted ──drained and expired──▶ deleted
+//
+// A site adopts each orphaned stream that has a backlog. From then on it is replicated and drained like any other stream of the
+// site, but ahead of the newer records of its original stream. Until then, and on a standalone gateway, this gateway drains it alone.
+type Orphans struct {
+	cfg      OrphansConfig
+	rejected map[string]bool           // orphaned streams that the site would not adopt; only Update uses it
+	drained  map[string]*drainedStream // adopted streams without a backlog; only Update uses it
+
+	mu         sync.Mutex
+	offering   string                             // the stream that offer is handing over, and that therefore has no drain
+	image      *metadata.Image                    // from which pending was computed
+	pending    []metadata.PartitionID             // adopted partitions with a backlog
+	stuckSince map[metadata.PartitionID]time.Time // see orphanPatience
+}
+
+// NewOrphans returns the orphans of a gateway.
+func NewOrphans(cfg OrphansConfig) *Orphans {
+	return &Orphans{cfg: cfg, rejected: map[string]bool{}, drained: map[string]*drainedStream{}, stuckSince: map[metadata.PartitionID]time.Time{}}
+}
+
+// Run calls Update until ctx ends.
+func (o *Orphans) Run(ctx context.Context) error {
+	applied, cancel := o.cfg.Replicas.Watch()
+	defer cancel()
+	tick := retry.NewTicker(checkInterval)
+	defer tick.Stop()
+	for lastError := ""; ; {
+		if err := o.Update(ctx); err != nil && ctx.Err() == nil && err.Error() != lastError {
+			lastError = err.Error()
+			o.cfg.Logger.Warn("orphaned records can't be replicated or drained yet; trying again", "error", err)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-applied:
+		case <-tick.C:
+		}
+	}
+}
+
+// Update takes the next step for each orphaned stream. It must not be called concurrently.
+func (o *Orphans) Update(ctx context.Context) error {
+	var errs []error
+	for _, c := range o.cfg.Store.Streams() {
+		switch {
+		case metadata.IsAdopted(c.Name):
+			errs = append(errs, o.updateAdopted(ctx, c))
+		case metadata.IsForeign(c.Name):
+			errs = append(errs, o.updateOwn(ctx, c))
+		}
+	}
+	if _, isMember := o.siteImage(); isMember {
+		errs = append(errs, o.deleteFinished(ctx))
+	}
+	return errors.Join(errs...)
+}
+
+// siteImage returns the site's metadata. isMember is true if they include this process's registration, so that they are not older than it.
+func (o *Orphans) siteImage() (image *metadata.Image, isMember bool) {
+	self, incarnation := o.cfg.Replicas.Self()
+	image = o.cfg.Replicas.Image()
+	isRegistered := incarnation > 0 && image.Incarnation(self) == incarnation
+	return image, isRegistered && !o.cfg.IsAlone && !image.Members[self].Fenced
+}
+
+func (o *Orphans) logs(c metadata.StreamConfig) []*segstore.Log {
+	logs := make([]*segstore.Log, c.Partitions)
+	for n := range logs {
+		logs[n] = o.cfg.Store.Log(metadata.PartitionID{Stream: c.Name, Partition: int32(n)})
+	}
+	return logs
+}
+
+func hasRecords(log *segstore.Log) bool { return log.StartOffset() < log.EndOffset() }
+
+// hasBacklog accepts nil, since the stream may have just been renamed.
+func hasBacklog(log *segstore.Log) bool {
+	return log != nil && max(log.StartOffset(), log.Released()) < log.EndOffset()
+}
+
+// updateOwn offers an orphaned stream to the site, or else drains it here. It removes the stream when retention has emptied it.
+func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error {
+	logs := o.logs(c)
+	image, isMember := o.siteImage()
+	mayAdopt := isMember && !o.rejected[c.Name] && controller.HasRoomToAdopt(image, c.Partitions)
+	switch {
+	case !slices.ContainsFunc(logs, hasRecords):
+		o.stopDrains(logs)
+		if o.cfg.Store.HasNewLosses(c.Name) {
+			return nil
+		}
+		return o.cfg.Store.Remove(c.Name)
+	case !c.Drains():
+		return nil
+	case mayAdopt && slices.ContainsFunc(logs, hasBacklog):
+		return o.offer(ctx, c, logs)
+	case o.cfg.Drain == nil:
+		return nil
+	}
+	for _, log := range logs {
+		if _, isDrained := o.cfg.Drain.Cursor(log.Partition()); !isDrained {
+			if err := o.cfg.Add(log, o.tenure(log)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// tenure describes an orphaned log to the drain. No leader epoch follows its last one.
+func (o *Orphans) tenure(log *segstore.Log) drain.Tenure {
+	store := o.cfg.Store
+	return drain.Tenure{Epoch: drain.EpochForeign, Folder: fmt.Sprintf("%x", store.ID()), Acked: replica.StoredHighWatermark(store, log.Partition())}
+}
+
+// stopDrains stops this gateway's drains of these logs, and waits until their cursors are saved.
+func (o *Orphans) stopDrains(logs []*segstore.Log) {
+	if o.cfg.Drain == nil {
+		return
+	}
+	var ended []<-chan struct{}
+	for _, log := range logs {
+		ended = append(ended, o.cfg.Remove(log.Partition()))
+	}
+	for _, done := range ended {
+		<-done
+	}
+}
+
+// offer hands an orphaned stream over to the site. It is renamed first: from then on no process here drains it with its own
+// cursors, even if the site's response is lost.
+func (o *Orphans) offer(ctx context.Context, c metadata.StreamConfig, logs []*segstore.Log) (err error) {
+	o.setOffering(c.Name)
+	defer o.setOffering("")
+	o.stopDrains(logs)
+	for _, log := range logs { // fix the producer ids, so that all drainers use the same ones
+		d, err := storedDrainer(log, o.cfg.Store.State(), o.tenure(log))
+		origin := metadata.PartitionID{Stream: metadata.Origin(c.Name), Partition: log.Partition().Partition}
+		if err == nil && drain.IsPaused(o.cfg.Replicas.Image().Drains[origin].Cursor) {
+			err = d.Pause(ctx, log.Partition(), true)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if c.Name, err = o.cfg.Store.PrepareAdoption(c.Name); err != nil {
+		return err
+	}
+	return o.updateAdopted(ctx, c)
+}
+
+func (o *Orphans) setOffering(stream string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.offering = stream
+}
+
+// maxAdoptionWait limits AwaitAdoption. A registration and an adoption take well below a second if the site has a majority.
+const maxAdoptionWait = 5 * time.Second
+
+// AwaitAdoption waits until the site has adopted this gateway's orphaned backlog, but only for a few seconds. Devices should connect
+// after that: other gateways would drain their new records at once, without knowing of the older ones.
+func (o *Orphans) AwaitAdoption(ctx context.Context) {
+	applied, cancel := o.cfg.Replicas.Watch()
+	defer cancel()
+	ctx, stop := context.WithTimeout(ctx, maxAdoptionWait)
+	defer stop()
+	isUnknown := func(c metadata.StreamConfig) bool {
+		isOrphan := metadata.IsForeign(c.Name) && c.Drains()
+		return isOrphan && o.cfg.Replicas.Image().Streams[c.Name] == nil && slices.ContainsFunc(o.logs(c), hasBacklog)
+	}
+	for !o.cfg.IsAlone && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), isUnknown) {
+		select {
+		case <-applied:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// updateAdopted proposes the adoption of a stream that the site does not have yet, or removes one that it no longer has.
+func (o *Orphans) updateAdopted(ctx context.Context, c metadata.StreamConfig) error {
+	image, isMember := o.siteImage()
+	if !isMember || image.Streams[c.Name] != nil || o.cfg.Cursors.isDraining(c.Name) {
+		return nil
+	}
+	if isDeleted, err := o.cfg.Replicas.RemoveDeleted(c.Name); isDeleted {
+		return err
+	}
+	adopt, err := o.adoption(c)
+	if err == nil {
+		_, err = o.cfg.Propose(ctx, metadata.Change{Adopt: adopt})
+	}
+	if !errors.Is(err, metadata.ErrNotAllowed) && !errors.Is(err, metadata.ErrInvalid) {
+		return err // it is adopted, or may be
+	}
+	name, renameErr := o.cfg.Store.SetAside(c.Name)
+	o.rejected[name] = true
+	return errors.Join(fmt.Errorf("this gateway keeps the only copy of %s: %w", name, err), renameErr)
+}
+
+// adoption returns the change by which the site adopts a stream. The error is metadata.ErrInvalid if no such change is possible.
+func (o *Orphans) adoption(c metadata.StreamConfig) (*metadata.Adopt, error) {
+	a := &metadata.Adopt{Config: c}
+	a.Config.MinInsync = 1 // the records were acknowledged long ago: draining them must not wait for copies
+	a.Node, a.Incarnation = o.cfg.Replicas.Self()
+	size := 0
+	for _, log := range o.logs(c) {
+		cursor := o.cfg.Store.State().Get(drain.StateKey(log.Partition()))
+		backlog, err := drain.Backlog(cursor, log.EndOffset())
+		if err != nil {
+			return nil, fmt.Errorf("%w: the cursor of %s: %w", metadata.ErrInvalid, log.Partition(), err)
+		}
+		a.Cursors, a.Backlogs = append(a.Cursors, cursor), append(a.Backlogs, backlog)
+		a.LeaderEpoch = max(a.LeaderEpoch, log.LastEpoch()+1)
+		size += len(cursor)
+	}
+	if size > putBytesMax {
+		return nil, fmt.Errorf("%w: its cursors have %d bytes, at most %d are allowed", metadata.ErrInvalid, size, putBytesMax)
+	}
+	return a, nil
+}
+
+// deleteFinished deletes the adopted streams that are of no use any more.
+func (o *Orphans) deleteFinished(ctx context.Context) error {
+	image := o.cfg.Replicas.Image()
+	maps.DeleteFunc(o.drained, func(name string, _ *drainedStream) bool { return image.Streams[name] == nil })
+	for name, s := range image.Streams {
+		if !metadata.IsAdopted(name) || !o.isFinished(image, s) {
+			continue
+		}
+		_, err := o.cfg.Propose(ctx, metadata.Change{DeleteStream: &metadata.DeleteStream{Name: name}})
+		if err != nil && !errors.Is(err, metadata.ErrUnknownPartition) {
+			return err
+		}
+	}
+	return nil
+}
+
+// isDrained reports whether an adopted partition has no backlog. Deleting it can't be undone, so its cursor has to cover the copy here
+// as well. log is nil if there is none.
+func isDrained(x metadata.Drain, log *segstore.Log) bool {
+	if x.Backlog > 0 || log == nil {
+		return x.Backlog == 0
+	}
+	backlog, err := drain.Backlog(x.Cursor, log.EndOffset())
+	return err == nil && backlog == 0
+}
+
+// isFinished reports whether an adopted stream is drained, and its records have expired or are gone. Until then they can be sent
+// again if upstream loses them.
+func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) bool {
+	name := s.Config.Name
+	var local localCopies
+	for n := range s.Partitions {
+		id := metadata.PartitionID{Stream: name, Partition: int32(n)}
+		log := o.cfg.Store.Log(id)
+		if !isDrained(image.Drains[id], log) || s.Partitions[n].Unclean > 0 { // a disk with more records would remove them if it returned
+			delete(o.drained, name)
+			return false
+		}
+		_, role := o.cfg.Replicas.RoleOf(id)
+		_, inSync := o.cfg.Replicas.Readable(id)
+		local.isLeader = local.isLeader || role == replica.RoleLeader
+		local.hasRecords = local.hasRecords || log != nil && hasRecords(log)
+		local.isPartial = local.isPartial || !inSync
+	}
+	if o.drained[name] == nil {
+		o.drained[name] = &drainedStream{since: time.Now()}
+	}
+	return o.drained[name].isOver(s, local, time.Now())
+}
+
+// localCopies sums up this gateway's replicas of a stream.
+type localCopies struct {
+	isLeader   bool // of any partition
+	hasRecords bool
+	isPartial  bool // some partition has no in-sync replica here
+}
+
+// drainedStream has the timers of an adopted stream without a backlog.
+type drainedStream struct {
+	since           time.Time
+	leaderlessSince time.Time // zero while all partitions have a leader
+}
+
+// goneAfter is how long an adopted stream has to be without a leader until its records count as gone. An election among eligible
+// leader replicas also leaves it without one for a moment.
+const goneAfter = 10 * time.Second
+
+// isOver reports whether the stream's records have expired or are gone.
+func (d *drainedStream) isOver(s *metadata.StreamState, local localCopies, now time.Time) bool {
+	if slices.ContainsFunc(s.Partitions, func(p metadata.PartitionState) bool { return p.Leader == metadata.NoNode }) {
+		d.leaderlessSince = cmp.Or(d.leaderlessSince, now)
+		return now.Sub(d.leaderlessSince) >= goneAfter
+	}
+	d.leaderlessSince = time.Time{}
+	if !local.isLeader || local.hasRecords {
+		return false
+	}
+	retention := s.Config.RetentionTime
+	return !local.isPartial || retention > 0 && now.Sub(d.since) >= retention // other gateways may still have records
+}
+
+// orphanPatience is how long newer records wait for older ones that can't be drained, although this gateway's uplink works. That is
+// enough for an election, for a command to resume both, or to give their drain to a gateway with an uplink.
+const orphanPatience = time.Minute
+
+// AwaitsOlder implements drain.Config.AwaitsOlder. A partition waits for all partitions of older adopted streams with the same
+// origin, since the number of partitions may differ. It does not wait long for one that is paused or stuck.
+func (o *Orphans) AwaitsOlder(p metadata.PartitionID) bool {
+	offering, image, pending := o.older()
+	waits := drain.IsOlderStream(offering, p.Stream)
+	for _, older := range pending { // all of them, so that the patience with each one runs out at the same time
+		if drain.IsOlderStream(older.Stream, p.Stream) && o.canDrain(image, older) {
+			waits = true
+		}
+	}
+	return waits
+}
+
+// older returns the orphans that newer records may have to wait for.
+func (o *Orphans) older() (offering string, image *metadata.Image, pending []metadata.PartitionID) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if image := o.cfg.Quorum.Image(); image != o.image {
+		o.image, o.pending = image, nil
+		maps.DeleteFunc(o.stuckSince, func(id metadata.PartitionID, _ time.Time) bool { return image.Drains[id].Backlog == 0 })
+		for id, x := range image.Drains {
+			if x.Backlog > 0 {
+				o.pending = append(o.pending, id)
+			}
+		}
+	}
+	return o.offering, o.image, o.pending
+}
+
+// canDrain reports whether the drain of an adopted partition makes progress, or may soon.
+func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
+	self, _ := o.cfg.Replicas.Self()
+	drainer, _, _ := image.Drainer(p)
+	ownUplink, _ := o.cfg.DrainOf(self)
+	uplink, isStopped := o.cfg.DrainOf(drainer)
+	isWorking := uplink == drain.UplinkUp && !isStopped && !drain.IsPaused(image.Drains[p].Cursor)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if isWorking || ownUplink != drain.UplinkUp { // without an uplink, waiting costs nothing
+		delete(o.stuckSince, p)
+		return true
+	}
+	if _, ok := o.stuckSince[p]; !ok {
+		o.stuckSince[p] = time.Now()
+	}
+	return time.Since(o.stuckSince[p]) < orphanPatience
+}

@@ -1,0 +1,193 @@
+package uplink
+
+import (
+	"errors"
+	"reflect"
+	"sync"
+	"testing"
+	"time"
+
+	"cistern/agent/config"
+	"cistern/agent/site"
+	"cistern/agent/status"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/drain/pace"
+	"cistern/bridge/drain/sinktest"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+	"cistern/segstore/ingest/ingesttest"
+	"cistern/segstore/vfs"
+)
+
+// gateway is an Outbox on a site of one.
+type gateway struct {
+	*Outbox
+	records *ingest.Accumulator
+	close   func()
+}
+
+// newConfig returns the configuration of a gateway with a new data folder.
+func newConfig(t *testing.T, toml string) *config.Config {
+	t.Helper()
+	c, err := config.Parse("test", []byte(toml))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Gateway.Name, c.Gateway.Data = "g", t.TempDir()
+	return &c
+}
+
+// today is the time of all gateways, so that the day does not change during a test.
+var today = time.Now()
+
+func open(t *testing.T, toml string) *gateway { return openWith(t, newConfig(t, toml)) }
+
+// openWith opens a gateway until the end of the test. Its drain does not run.
+func openWith(t *testing.T, c *config.Config) *gateway {
+	t.Helper()
+	journal := segstore.Config{Dir: c.Gateway.Data, MaxBytes: c.Storage.MaxBytes, SegmentBytes: c.Internal.SegmentBytes, FS: vfs.OS, Logger: sinktest.Logger(),
+		Clock: segstore.Clock{Sleep: func(time.Duration) {}}} // a store sleeps with a lock, which stops virtual time
+	store, err := segstore.Open(journal)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := site.Open(site.Config{Folder: site.Folder{Config: c, Store: store, Logger: journal.Logger}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Outbox: New(Config{
+		File: c, Store: store, Journal: journal, Logins: new(certs.Logins), Logger: journal.Logger,
+		Stream:  func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
+		IsAlone: true, Site: s, Replicas: s.Replicas, Quorum: s.Quorum,
+		Origin: func() string { return "test" }, Now: func() time.Time { return today },
+	})}
+	g.close = sync.OnceFunc(func() {
+		g.records.Close()
+		g.SaveCounts()
+		if err := errors.Join(store.Close(), g.Close()); err != nil && !errors.Is(err, errPower) {
+			t.Error(err)
+		}
+	})
+	t.Cleanup(g.close)
+	if err := g.Open(); err != nil {
+		t.Fatal(err)
+	}
+	return g
+}
+
+// append appends a record, and waits until it is confirmed.
+func (g *gateway) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
+	t.Helper()
+	if err := ingesttest.Append(t.Context(), g.records, p, r); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (g *gateway) status() *status.Document {
+	d := new(status.Document)
+	g.Describe(d)
+	return d
+}
+
+// TestUplinkParts: the settings of the uplink section reach the drain, the limiter and the sink.
+func TestUplinkParts(t *testing.T) {
+	a := open(t, `
+[[stream]]
+name = "mqtt"
+
+[[stream]]
+name = "alarms"
+lane = "alarm"
+
+[uplink]
+order = "live_first"
+bytes_per_second = 20000
+daily_bytes = "1MiB"
+schedule = ["00:00-12:00", "12:00-24:00"]
+weights = { alarm = 8 }
+linger = "2s"
+
+[uplink.kafka]
+brokers = ["127.0.0.1:1"]
+mode = "at_least_once"
+`)
+	c := a.drainConfig()
+	if c.Order != drain.OrderLiveFirst || c.Site != "default" || c.Limiter == nil || c.LaneOf("alarms") != "alarm" || c.LaneOf("mqtt") != "normal" {
+		t.Errorf("drain configuration: got %+v, want the settings of the uplink section", c)
+	}
+	if c.Linger != 2*time.Second {
+		t.Errorf("linger: got %s, want 2s", c.Linger)
+	}
+	for _, lane := range []string{"alarm", "normal"} {
+		a.limiter.Ask(pace.Class{Lane: lane}, 10)
+	}
+	s := a.limiter.Status()
+	want := pace.Status{
+		Open: true, Schedule: []string{"00:00-12:00", "12:00-24:00"}, BytesToday: 20, DailyBytes: 1 << 20, BytesPerSecond: 20_000, Unanswered: 20,
+		Classes: []pace.ClassStatus{{Lane: "alarm", Weight: 8, Unanswered: 10, Sent: 10}, {Lane: "normal", Weight: 1, Unanswered: 10, Sent: 10}},
+	}
+	if !reflect.DeepEqual(s, want) {
+		t.Errorf("\n got %+v\nwant %+v", s, want)
+	}
+	k, err := a.kafkaConfig()
+	if err != nil || k.Mode != kafkasink.ModeAtLeastOnce || k.Client.Dial == nil || k.RequestBytes != metadata.BatchBytesMax {
+		t.Errorf("Kafka configuration: got %+v, %v; want mode %v", k, err, kafkasink.ModeAtLeastOnce)
+	}
+}
+
+// TestUplinkDefaults: by default the order is strict, and the limiter has no limits.
+func TestUplinkDefaults(t *testing.T) {
+	a := open(t, "[uplink.kafka]\nbrokers = ['127.0.0.1:1']")
+	if c := a.drainConfig(); c.Order != drain.OrderStrict || c.Linger != 0 {
+		t.Errorf("drain configuration: got %+v, want strict order and no linger", c)
+	}
+	if s := a.limiter.Status(); s.Limits() {
+		t.Errorf("got limits %+v, want none", s)
+	}
+	k, err := a.kafkaConfig()
+	if err != nil || k.Mode != kafkasink.ModeAuto || k.Topic != "{stream}" {
+		t.Errorf("Kafka configuration: got %+v, %v; want mode %v, topic {stream}", k, err, kafkasink.ModeAuto)
+	}
+}
+
+// TestModes: the configuration and the sink have the same names for modes.
+func TestModes(t *testing.T) {
+	for name, want := range map[string]kafkasink.Mode{
+		"auto": kafkasink.ModeAuto, "sequence": kafkasink.ModeSequence, "at_least_once": kafkasink.ModeAtLeastOnce,
+	} {
+		c, err := config.Parse("f", []byte("[uplink.kafka]\nmode = '"+name+"'"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if m, err := kafkasink.ParseMode(c.Uplink.Kafka.Mode); err != nil || m != want {
+			t.Errorf("%q: got %v, %v; want %v", name, m, err, want)
+		}
+	}
+}
+
+// TestPaceMemoryRestart: today's byte count survives a restart.
+func TestPaceMemoryRestart(t *testing.T) {
+	a := open(t, "[uplink]\ndaily_bytes = '1MiB'\nkafka.brokers = ['127.0.0.1:1']")
+	<-a.limiter.Ask(pace.Class{}, 12_345).Granted()
+	a.close()
+	if s := openWith(t, a.config).limiter.Status(); s.BytesToday != 12_345 {
+		t.Errorf("after the restart: got %d bytes, want 12345", s.BytesToday)
+	}
+}
+
+func TestPaceMemory(t *testing.T) {
+	for _, m := range []pace.Memory{{}, {Day: "2026-11-22", Used: 1 << 50}, {Used: 7, UpAt: time.Unix(1795348800, 0)}} {
+		if got, err := decodePace(encodePace(m)); err != nil || got != m {
+			t.Errorf("got %+v, %v; want %+v", got, err, m)
+		}
+	}
+	for _, text := range []string{"", "2026-11-22", "2026-11-22 x 0", "2026-11-22 -1 0", "2026-11-22 1 x", "a b c d"} {
+		if m, err := decodePace(text); err == nil {
+			t.Errorf("%q: got %+v, want an error", text, m)
+		}
+	}
+}

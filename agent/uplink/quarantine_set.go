@@ -1,0 +1,204 @@
+package uplink
+
+import (
+	"bytes"
+	"fmt"
+	"hash/crc32"
+	"iter"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+// refusedSet has quarantined records of one partition. In the quarantine's store it is a stream with two logs.
+type refusedSet struct {
+	name      string
+	origin    metadata.PartitionID
+	isDamaged bool          // the records' values are the bytes of damaged batches, which can't be sent again
+	isSent    bool          // the stream was set aside for a retry, and does not grow any more
+	records   *segstore.Log // the batches as they were stored, with new offsets
+	notes     *segstore.Log // a refusalNote for each batch
+}
+
+// damagedMark is in the names of sets with damaged batches.
+const damagedMark = "x"
+
+// setName returns the name of a set: cistern.3.mqtt for mqtt/3.
+func setName(p metadata.PartitionID, isDamaged bool) string {
+	number := fmt.Sprint(p.Partition)
+	if isDamaged {
+		number += damagedMark
+	}
+	return metadata.ReservedPrefix + number + "." + p.Stream
+}
+
+// findSet returns the set with a name, or nil.
+func findSet(store *segstore.Store, name string) *refusedSet {
+	number, stream, _ := strings.Cut(strings.TrimPrefix(metadata.Origin(name), metadata.ReservedPrefix), ".")
+	number, isDamaged := strings.CutSuffix(number, damagedMark)
+	n, err := strconv.ParseInt(number, 10, 32)
+	s := &refusedSet{name: name, origin: metadata.PartitionID{Stream: stream, Partition: int32(n)}, isDamaged: isDamaged, isSent: metadata.IsForeign(name),
+		records: store.Log(metadata.PartitionID{Stream: name}), notes: store.Log(metadata.PartitionID{Stream: name, Partition: 1})}
+	if err != nil || s.records == nil || s.notes == nil {
+		return nil
+	}
+	return s
+}
+
+// refusalNote describes one refused batch. The last note of a set has the sums of all, so the status reads only that one.
+type refusalNote struct {
+	status.Refusal `msgpack:"refusal,noinline"`
+	Earlier        []status.Refusal `msgpack:"earlier"` // the sums of the notes before this one
+	First          int64            `msgpack:"first"`   // the batch has the offsets First to Next-1 in refusedSet.records
+	Next           int64            `msgpack:"next"`
+
+	At      int64  `msgpack:"at"`    // the batch's offset in the log that the drain read
+	IsRetry bool   `msgpack:"retry"` // that log was a set
+	CRC     uint32 `msgpack:"crc"`
+}
+
+func newRefusalNote(p *drain.Poison) *refusalNote {
+	return &refusalNote{Refusal: status.Refusal{Reason: p.Reason, Detail: p.Detail, Records: p.LastOffset - p.FirstOffset + 1, Last: p.Time},
+		At: p.FirstOffset, IsRetry: metadata.IsRetry(p.Partition.Stream), CRC: crc32.ChecksumIEEE(p.Batch)}
+}
+
+// sums returns the refusals of a set up to this note.
+func (n *refusalNote) sums() []status.Refusal {
+	return status.AddRefusal(slices.Clone(n.Earlier), n.Refusal)
+}
+
+// note returns the note at an offset, or nil if it can't be read.
+func (s *refusedSet) note(offset int64) *refusalNote {
+	n, r := new(refusalNote), recordAt(s.notes, offset)
+	if r == nil || msgpack.Unmarshal(r.Value, n) != nil {
+		return nil
+	}
+	return n
+}
+
+// latestNotesMax is the number of notes that latestNotes reads. Each flow of a drain may add its last batch again.
+const latestNotesMax = 16
+
+// latestNotes returns the last notes with their offsets, the newest first. It leaves out notes whose batch was removed, or
+// was never written.
+func (s *refusedSet) latestNotes() iter.Seq2[int64, *refusalNote] {
+	return func(yield func(int64, *refusalNote) bool) {
+		end := s.notes.EndOffset()
+		for at := end - 1; at >= max(0, end-latestNotesMax); at-- {
+			if n := s.note(at); n != nil && n.Next <= s.records.EndOffset() && !yield(at, n) {
+				return
+			}
+		}
+	}
+}
+
+// lastNote returns the first of latestNotes, or -1 and nil.
+func (s *refusedSet) lastNote() (int64, *refusalNote) {
+	for at, n := range s.latestNotes() {
+		return at, n
+	}
+	return -1, nil
+}
+
+// hasRepeat reports whether the set has the batch of a new note. The drain adds a batch again if it could not save its cursor.
+func (s *refusedSet) hasRepeat(n *refusalNote) bool {
+	for _, o := range s.latestNotes() {
+		if o.At == n.At && o.IsRetry == n.IsRetry && o.CRC == n.CRC {
+			return true
+		}
+	}
+	return false
+}
+
+// count returns the number of records that are neither sent again nor deleted.
+func (s *refusedSet) count() (records int64) {
+	records = s.records.EndOffset() - max(s.records.StartOffset(), s.records.Released())
+	if !s.isDamaged || records == 0 {
+		return records
+	}
+	if _, n := s.lastNote(); n != nil {
+		records = 0
+		for _, r := range n.sums() {
+			records += r.Records
+		}
+	}
+	return records
+}
+
+// entriesFor completes a new note, and returns the entries that append it and its batch b. The note is first: if power fails
+// between them, a note without a batch remains, and the next one replaces it.
+func (s *refusedSet) entriesFor(n *refusalNote, b []byte) (entries []segstore.Entry, err error) {
+	at, last := s.lastNote()
+	if last != nil {
+		n.Earlier = last.sums()
+	}
+	if next := max(at+1, s.notes.StartOffset()); next < s.notes.EndOffset() && s.note(next) != nil {
+		entries = append(entries, segstore.Entry{Log: s.notes, Truncate: true, Offset: next})
+	}
+	batches := [][]byte{b}
+	n.First = s.records.EndOffset()
+	n.Next = n.First + n.Records
+	if s.isDamaged {
+		if batches, err = batchesOf(slices.Collect(slices.Chunk(b, metadata.BatchBytesMax))...); err != nil {
+			return nil, err
+		}
+		n.Next = n.First + int64(len(batches))
+	}
+	value, err := msgpack.Marshal(n)
+	if err != nil {
+		return nil, err
+	}
+	note, err := batchesOf(value)
+	if err != nil {
+		return nil, err
+	}
+	entries = append(entries, segstore.Entry{Log: s.notes, Batch: note[0]})
+	for _, b := range batches {
+		entries = append(entries, segstore.Entry{Log: s.records, Batch: b})
+	}
+	return entries, nil
+}
+
+// batchesOf returns a batch with one record for each value.
+func batchesOf(values ...[]byte) (all [][]byte, err error) {
+	for _, value := range values {
+		builder := batch.NewBuilder(metadata.CodecNone)
+		if _, err := builder.Append(&batch.Record{Value: value}); err != nil {
+			return nil, err
+		}
+		b, err := builder.AppendTo(nil, batch.NoProducer)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, b)
+	}
+	return all, nil
+}
+
+// recordAt returns the record at an offset, or nil if it can't be read.
+func recordAt(log drain.Log, offset int64) *batch.Record {
+	b, err := log.Read(offset, nil, 0)
+	if err != nil {
+		return nil
+	}
+	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
+		if err == nil && r.Offset == offset {
+			return &r
+		}
+	}
+	return nil
+}
+
+// isSameRecord reports whether two logs have the same record at these offsets.
+func isSameRecord(a drain.Log, inA int64, b drain.Log, inB int64) bool {
+	x, y := recordAt(a, inA), recordAt(b, inB)
+	return x != nil && y != nil && x.Timestamp == y.Timestamp && bytes.Equal(x.Key, y.Key) && bytes.Equal(x.Value, y.Value)
+}

@@ -1,0 +1,180 @@
+package uplink
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"cistern/agent/admin/tail"
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	message "cistern/bridge/record"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// partitions returns the number of quarantined records of each partition.
+func (q *quarantine) partitions() map[metadata.PartitionID]int64 {
+	records := map[metadata.PartitionID]int64{}
+	for _, s := range q.currentSets() {
+		if n := s.count(); n > 0 {
+			records[s.origin] += n
+		}
+	}
+	return records
+}
+
+// status describes the quarantined records. running are the drain's partitions. It returns nil if the quarantine is empty,
+// and has no problem.
+func (q *quarantine) status(running []drain.PartitionStatus) *status.Quarantine {
+	if q == nil {
+		return nil
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	out := &status.Quarantine{Streams: map[string]int64{}}
+	if q.failure != nil { // the drain reports failed writes
+		out.Problem = q.failure.Error()
+	}
+	for _, s := range q.sets() {
+		records := s.count()
+		if s.isSent {
+			r := status.Retry{Partition: s.origin.String(), Records: records, State: drain.StateWaiting}
+			id := q.retryLog(s).id
+			if i := slices.IndexFunc(running, func(p drain.PartitionStatus) bool { return p.Partition == id }); i >= 0 {
+				r.State, r.Error = running[i].State, running[i].Reason
+			}
+			out.Retries = append(out.Retries, r)
+		}
+		if records > 0 {
+			out.Records += records
+			out.Streams[s.origin.Stream] += records
+			s.addReasons(out)
+		}
+	}
+	if out.Records == 0 && len(out.Retries) == 0 && out.Problem == "" {
+		return nil
+	}
+	return out
+}
+
+// addReasons adds the refusals of a set to the status.
+func (s *refusedSet) addReasons(out *status.Quarantine) {
+	_, n := s.lastNote()
+	if n == nil {
+		return
+	}
+	for _, r := range n.sums() {
+		out.Reasons = status.AddRefusal(out.Reasons, r)
+	}
+	if n.Last.Before(out.Last) {
+		return
+	}
+	out.Last, out.Reason, out.Key = n.Last, human.OneLine(n.Detail), ""
+	if r := recordAt(s.records, n.Next-1); r != nil {
+		out.Key = string(r.Key)
+	}
+}
+
+// losses returns the quarantined records that flash has lost.
+func (q *quarantine) losses() []segstore.Loss {
+	if q == nil {
+		return nil
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.store == nil {
+		return nil
+	}
+	all := slices.DeleteFunc(q.store.Losses(), func(l segstore.Loss) bool { return l.Partition != 0 }) // notes are no records
+	for i := range all {
+		all[i].Stream = metadata.QuarantineStream
+	}
+	return all
+}
+
+// dismissLosses dismisses what losses returns.
+func (q *quarantine) dismissLosses() error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.store == nil {
+		return nil
+	}
+	return q.store.DismissLosses()
+}
+
+// describeQuarantine adds the quarantined records to the status, and the progress of those that are sent again.
+func (o *Outbox) describeQuarantine(d *status.Document) {
+	here := o.quarantine.partitions()
+	var running []drain.PartitionStatus
+	if o.Drain != nil && len(here) > 0 {
+		running = o.Drain.Status().Partitions
+	}
+	d.Quarantine = o.quarantine.status(running)
+	for i := range d.Streams {
+		s := &d.Streams[i]
+		for k := range s.Partitions {
+			if p := &s.Partitions[k]; s.Origin == "" {
+				p.InQuarantine = here[metadata.PartitionID{Stream: s.Name, Partition: p.Partition}]
+				s.InQuarantine += p.InQuarantine
+			}
+		}
+	}
+}
+
+// quarantinePoll is how often a tail that follows the quarantine checks for new records. Sets come and go, so it has no
+// log to watch.
+const quarantinePoll = 500 * time.Millisecond
+
+// TailQuarantine emits the quarantined records that q selects. It ignores q.Count.
+func (o *Outbox) TailQuarantine(ctx context.Context, q status.TailQuery, emit tail.Emit) error {
+	from := o.quarantine
+	if err := from.checkOpen(); err != nil {
+		return err
+	}
+	next := map[*segstore.Log]int64{} // the offset of the next record of each set; a log stays the same when it is set aside
+	for isFirst := true; ; isFirst = false {
+		for _, s := range from.currentSets() {
+			end := s.records.EndOffset()
+			if isFirst && !q.Beginning {
+				next[s.records] = end
+			}
+			if err := s.emit(ctx, q.Filter, emit, max(next[s.records], s.records.Released()), end); err != nil {
+				return err
+			}
+			next[s.records] = end
+		}
+		if !q.Follow {
+			return nil
+		}
+		if err := retry.Sleep(ctx, quarantinePoll); err != nil {
+			return err
+		}
+	}
+}
+
+// emit emits the records of a set from first to end-1. Each gets a header with its origin and the reason.
+func (s *refusedSet) emit(ctx context.Context, filter string, emit tail.Emit, first, end int64) error {
+	at := s.notes.EndOffset()
+	for ; first < end && at > 0; at-- { // back to the note of the first record
+		if n := s.note(at - 1); n != nil && n.Next <= first {
+			break
+		}
+	}
+	var n *refusalNote
+	records := tail.Range{Log: s.records, Partition: metadata.PartitionID{Stream: metadata.QuarantineStream, Partition: s.origin.Partition}, Next: first, End: end}
+	return records.Emit(ctx, filter, func(r *status.TailRecord) error {
+		for ; (n == nil || n.Next <= r.Offset) && at < s.notes.EndOffset(); at++ {
+			n = s.note(at)
+		}
+		reason := "the reason is not known"
+		if n != nil && n.First <= r.Offset && r.Offset < n.Next {
+			reason = n.Reason + ": " + human.OneLine(n.Detail)
+		}
+		r.Headers = append(r.Headers, status.TailHeader{Key: message.HeaderRefused, Value: fmt.Sprintf("%s: %s", s.origin, reason)})
+		return emit(r)
+	})
+}

@@ -1,0 +1,369 @@
+package uplink
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/replay"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/replica"
+)
+
+// Each partition is replayed by the gateway that drains it: that one has a replica and an uplink, and knows the backlog. The
+// gateway that gets the command first collects what all have stored, so that it rejects a request before any record is sent.
+
+var (
+	errReplayRunning = errors.New("another replay is running: wait until it has ended, or stop it")
+	errDrainNotBegun = errors.New("try again when `cistern drain` shows that its drain has begun")
+)
+
+// Replay is a status.ReplayFunc.
+func (o *Outbox) Replay(ctx context.Context, r status.ReplayRequest, report func(status.ReplayProgress)) error {
+	if len(r.Partitions) > 0 {
+		return o.replayHere(ctx, r, report)
+	}
+	plan, err := o.planReplay(ctx, r.Stream)
+	if err != nil {
+		return err
+	}
+	if err := plan.checkStored(r); err != nil {
+		return err
+	}
+	r.ID = time.Now().UTC().Format("20060102T150405Z-") + strings.ToLower(rand.Text()[:6])
+	p := o.replayAll(ctx, r, plan, report)
+	switch isEmpty := p.Records == 0 && p.Backlog == 0 && len(p.Problems) == 0; {
+	case !isEmpty || ctx.Err() != nil:
+		return ctx.Err()
+	case p.Undated > 0:
+		return fmt.Errorf("no stored record is in that range: %s. Only --since beginning includes the %s from before the clock was set",
+			plan.describe(), human.Plural(p.Undated, "record"))
+	}
+	return fmt.Errorf("no stored record is in that range: %s", plan.describe())
+}
+
+// replayPlan is what the gateways of a site can replay.
+type replayPlan struct {
+	partitions map[string][]metadata.PartitionID // by gateway
+	stored     map[string]replay.Stored          // by stream, with its orphaned logs
+}
+
+// planReplay asks all gateways for their partitions. It returns an error unless each partition has one that replays it.
+func (o *Outbox) planReplay(ctx context.Context, stream string) (*replayPlan, error) {
+	if o.Drain == nil && o.cfg.IsAlone {
+		return nil, status.ErrNoUplink
+	}
+	wanted, err := o.drainedPartitions(stream, status.AllPartitions)
+	if err != nil {
+		return nil, err
+	}
+	plan := &replayPlan{map[string][]metadata.PartitionID{}, map[string]replay.Stored{}}
+	planned, failures := map[metadata.PartitionID]bool{}, map[string]error{}
+	for _, reply := range o.askReplayable(ctx, status.ReplayableQuery{Stream: stream}) {
+		failures[reply.Gateway] = reply.Err
+		for _, x := range reply.Answer {
+			if !metadata.IsOfGateway(x.Partition.Stream) && (planned[x.Partition] || o.drainer(x.Partition) != reply.Gateway) {
+				continue // it is being handed over
+			}
+			planned[x.Partition] = true
+			plan.partitions[reply.Gateway] = append(plan.partitions[reply.Gateway], x.Partition)
+			origin := metadata.Origin(x.Partition.Stream)
+			x.Stored.Add(plan.stored[origin])
+			plan.stored[origin] = x.Stored
+		}
+	}
+	for _, p := range wanted {
+		if !planned[p] && isReplayed(p.Stream, stream) {
+			at := status.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
+			return nil, fmt.Errorf("nothing was replayed: %s: %w", at, cmp.Or(failures[at.Gateway], errDrainNotBegun))
+		}
+	}
+	return plan, nil
+}
+
+// askReplayable asks all gateways of the site, this one first.
+func (o *Outbox) askReplayable(ctx context.Context, q status.ReplayableQuery) []status.Reply[[]status.Replayable] {
+	own := status.Reply[[]status.Replayable]{Gateway: o.config.Gateway.Name}
+	own.Answer, own.Err = o.ListReplayable(ctx, q)
+	var others []string
+	for _, m := range o.site.Image().Members {
+		if m.Name != own.Gateway && !o.cfg.IsAlone {
+			others = append(others, m.Name)
+		}
+	}
+	replies := status.Ask(o.site, others, func(c *status.Client) ([]status.Replayable, error) { return status.ListReplayable.Send(ctx, c, q) })
+	return slices.Insert(replies, 0, own)
+}
+
+// isReplayed reports whether a replay of the stream selected includes the logs of a drained stream. Old delivery receipts could be
+// taken for those of new commands with the same id, so they have to be named.
+func isReplayed(stream, selected string) bool {
+	origin := metadata.Origin(stream)
+	switch {
+	case metadata.IsRetry(stream):
+		return false
+	case selected == "":
+		return origin != metadata.ReceiptsStream
+	}
+	return selected == stream || selected == origin
+}
+
+// lockReplay allows one replay at a time, to bound the memory. It waits for one that was just interrupted.
+func (o *Outbox) lockReplay(ctx context.Context) (unlock func(), err error) {
+	if o.Drain == nil {
+		return nil, status.ErrNoUplink
+	}
+	select {
+	case o.replaying <- struct{}{}:
+		return func() { <-o.replaying }, nil
+	case <-ctx.Done():
+	case <-time.After(drain.StopGrace + time.Second):
+	}
+	return nil, errReplayRunning
+}
+
+// ListReplayable carries out status.ListReplayable.
+func (o *Outbox) ListReplayable(ctx context.Context, q status.ReplayableQuery) (all []status.Replayable, err error) {
+	unlock, err := o.lockReplay(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	for _, log := range o.store.Logs() {
+		if p := log.Partition(); isReplayed(p.Stream, q.Stream) && o.drainsHere(p) {
+			all = append(all, status.Replayable{Partition: p, Stored: replay.Describe(log, o.cfg.BootAt)})
+		}
+	}
+	return all, nil
+}
+
+// checkStored returns an error if records of the requested range may have been deleted.
+func (p *replayPlan) checkStored(r status.ReplayRequest) error {
+	var all replay.Stored
+	for _, s := range p.stored {
+		all.Add(s)
+	}
+	if r.Force || r.Since.IsZero() || !r.Since.Before(all.CompleteFrom) {
+		return nil
+	}
+	return fmt.Errorf("nothing was replayed, because retention has deleted records from the start of that range: %s. "+
+		"Use --since %s or later, or add --force to replay what is left", p.describe(), formatTime(all.CompleteFrom))
+}
+
+// describe names the time range that each stream has stored.
+func (p *replayPlan) describe() string {
+	var parts []string
+	for _, stream := range slices.Sorted(maps.Keys(p.stored)) {
+		s := p.stored[stream]
+		text := fmt.Sprintf("stream %q has records from %s to %s", stream, formatTime(s.Oldest), formatTime(s.Newest))
+		switch {
+		case !s.HasRecords:
+			text = fmt.Sprintf("stream %q is empty", stream)
+		case s.Oldest.IsZero() && s.Newest.IsZero():
+			text = fmt.Sprintf("stream %q has no records with a valid time", stream)
+		case !s.Oldest.IsZero() && s.CompleteFrom.After(s.Oldest):
+			text += ", all of them from " + formatTime(s.CompleteFrom)
+		}
+		parts = append(parts, text)
+	}
+	return cmp.Or(strings.Join(parts, "; "), "no stream is drained")
+}
+
+// formatTime formats a time so that --since accepts it, in any time zone.
+func formatTime(t time.Time) string {
+	if t.IsZero() {
+		return "an unknown time"
+	}
+	return t.UTC().Format("2006-01-02T15:04:05.000Z")
+}
+
+// replayAll has each gateway replay its partitions, and returns the sum of their results. If one fails, the others go on.
+func (o *Outbox) replayAll(ctx context.Context, r status.ReplayRequest, plan *replayPlan, report func(status.ReplayProgress)) replay.Progress {
+	gateways := slices.Sorted(maps.Keys(plan.partitions))
+	var mu sync.Mutex
+	parts := slices.Repeat([]replay.Progress{{Searching: true}}, len(gateways))
+	sum := func() (p replay.Progress) {
+		mu.Lock()
+		defer mu.Unlock()
+		for _, part := range parts {
+			p.Add(part)
+		}
+		return p
+	}
+	replayPart := func(i int) {
+		part := r
+		part.Partitions = plan.partitions[gateways[i]]
+		err := o.replayAt(ctx, gateways[i], part, func(p status.ReplayProgress) {
+			mu.Lock()
+			defer mu.Unlock()
+			parts[i] = p.Progress
+			if p.Waiting != "" && !o.cfg.IsAlone {
+				parts[i].Waiting = fmt.Sprintf("at %s: %s", gateways[i], p.Waiting)
+			}
+		})
+		mu.Lock()
+		defer mu.Unlock()
+		p := &parts[i]
+		if p.Searching, p.Waiting = false, ""; err != nil && ctx.Err() == nil {
+			p.Problems = append(p.Problems, fmt.Sprintf("gateway %s has not finished its partitions: %v", gateways[i], err))
+		}
+	}
+	whileReporting(r.ID, sum, report, func() {
+		var running sync.WaitGroup
+		for i := range gateways {
+			running.Go(func() { replayPart(i) })
+		}
+		running.Wait()
+	})
+	return sum()
+}
+
+func (o *Outbox) replayAt(ctx context.Context, gateway string, r status.ReplayRequest, report func(status.ReplayProgress)) error {
+	if gateway == o.config.Gateway.Name {
+		return o.replayHere(ctx, r, report)
+	}
+	client, err := o.site.Client(gateway)
+	if err != nil {
+		return err
+	}
+	return client.Replay(ctx, r, report)
+}
+
+// replayHere replays r.Partitions, which this gateway must drain at the start. If their drains move to another one, it goes on
+// as long as its own uplink works: see awaitTakeover.
+func (o *Outbox) replayHere(ctx context.Context, r status.ReplayRequest, report func(status.ReplayProgress)) error {
+	unlock, err := o.lockReplay(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	c := replay.Config{
+		ID: r.ID, Since: r.Since, Until: r.Until, BootAt: o.cfg.BootAt,
+		Sink: linkedSink{o.sink, o}, Limiter: o.limiter, Site: o.config.Gateway.Site, Envelope: o.config.Uplink.Envelope,
+		Paused: func(p metadata.PartitionID) bool { return drain.IsPaused(o.Cursors.Get(drain.StateKey(p))) },
+	}
+	for _, p := range r.Partitions {
+		source, err := o.replaySource(p)
+		if err != nil {
+			return err
+		}
+		c.Sources = append(c.Sources, source)
+	}
+	o.log.Info("replay begins", "id", r.ID, "since", r.Since, "until", r.Until, "partitions", len(c.Sources))
+	running := replay.New(c)
+	ctx, end := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() { end(o.awaitTakeover(ctx, r.Partitions)) })
+	whileReporting(r.ID, running.Progress, report, func() { err = running.Run(ctx) })
+	if err != nil {
+		err = cmp.Or(context.Cause(ctx), err)
+	}
+	end(nil)
+	watching.Wait()
+	if p := running.Progress(); err != nil || len(p.Problems) > 0 {
+		o.log.Warn("replay is incomplete", "id", r.ID, "records", p.Records, "sent", p.Sent, "problems", p.Problems, "error", err)
+	} else {
+		o.log.Info("replay is complete", "id", r.ID, "records", p.Records)
+	}
+	return err
+}
+
+// awaitTakeover returns an error when this gateway's uplink has stayed down, and another gateway drains one of the partitions.
+// The site is healthy then, so nobody may repair the uplink, and a replay would wait forever. It can't follow the drain: its
+// position and sequence numbers refer to a view that only this gateway has. awaitTakeover returns nil when ctx ends.
+func (o *Outbox) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
+	patience := cmp.Or(o.config.Site.Timing.DrainAfter, controller.DefaultPolicy().DrainAfter)
+	for lastUp := time.Now(); retry.Sleep(ctx, status.ReplayInterval) == nil; {
+		if (linkedSink{o.sink, o}).Uplink().State == drain.UplinkUp {
+			lastUp = time.Now()
+		}
+		if time.Since(lastUp) < patience {
+			continue
+		}
+		for _, p := range partitions {
+			if by := o.drainer(p); by != "" && by != o.config.Gateway.Name {
+				return fmt.Errorf("its uplink is down, and gateway %s has taken over the drain of %s. A new replay goes through that gateway; "+
+					"more records than reported may have arrived", by, p)
+			}
+		}
+	}
+	return nil
+}
+
+func (o *Outbox) replaySource(p metadata.PartitionID) (s replay.Source, err error) {
+	log := o.store.Log(p)
+	if log == nil {
+		return s, fmt.Errorf("%s has no replica here", p)
+	}
+	s = replay.Source{Log: replayLog{log, o.cfg.Replicas}, End: log.HighWatermark(), Codec: o.codecOf(p.Stream)}
+	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(p))); err == nil { // else it was never drained
+		s.Target = live.Target
+	}
+	for _, live := range o.Drain.Status().Partitions {
+		if live.Partition == p && live.State == drain.StateStopped {
+			s.Stopped = live.Reason
+		}
+	}
+	s.Backlog, err = o.Drain.Undrained(p, s.End) // it fails unless p is drained here, so no table can be replayed
+	return s, err
+}
+
+// whileReporting calls run. It reports the progress before that, in each status.ReplayInterval, and afterwards.
+func whileReporting(id string, progress func() replay.Progress, report func(status.ReplayProgress), run func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		run()
+	}()
+	tick := time.NewTicker(status.ReplayInterval)
+	defer tick.Stop()
+	for running := true; running; {
+		report(status.ReplayProgress{ID: id, Progress: progress()})
+		select {
+		case <-done:
+			running = false
+		case <-tick.C:
+		}
+	}
+	report(status.ReplayProgress{ID: id, Progress: progress()})
+}
+
+// replayLog reads as subscribers do: commits go first, and records that the disk has lost come from another replica.
+type replayLog struct {
+	*segstore.Log
+	replicas *replica.Manager
+}
+
+// Read implements replay.Log.
+func (l replayLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
+	if metadata.IsOfGateway(l.Partition().Stream) { // it has no replicas
+		return l.ReadPaced(offset, buf, maxBytes)
+	}
+	return l.replicas.ReadCommitted(l.Log, offset, buf, maxBytes)
+}
+
+// linkedSink reports a silent uplink as down, as the status does.
+type linkedSink struct {
+	drain.Sink
+	outbox *Outbox
+}
+
+// Uplink implements drain.Sink.
+func (s linkedSink) Uplink() drain.Uplink {
+	u := s.Sink.Uplink()
+	markIfSilent(&u, s.outbox.network.Link(), time.Now())
+	return u
+}

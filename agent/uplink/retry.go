@@ -1,0 +1,256 @@
+package uplink
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// `cistern drain retry` sets the quarantined records of a partition aside. The drain sends them like any log that was set
+// aside, also after a restart. Records that are refused again begin the partition's next set.
+//
+//	set aside ─▶ cursor saved ─▶ sent ─▶ cursor at the end ─▶ set deleted ─▶ cursor deleted
+
+// retryLog has the records of a set that is sent again, under a name that has their origin.
+type retryLog struct {
+	*segstore.Log
+	id metadata.PartitionID
+}
+
+// Partition returns the log's partition in the drain.
+func (l retryLog) Partition() metadata.PartitionID { return l.id }
+
+// retryLog returns the log for the drain. Its name is never used again, so a cursor that a crash has left does no harm.
+func (q *quarantine) retryLog(s *refusedSet) retryLog {
+	number, _, _ := strings.Cut(strings.TrimPrefix(s.name, metadata.ForeignPrefix), ".")
+	name := fmt.Sprintf("%s%x-%s.%s", metadata.RetryPrefix, q.store.ID(), number, s.origin.Stream)
+	return retryLog{s.records, metadata.PartitionID{Stream: name, Partition: s.origin.Partition}}
+}
+
+// startRetry starts to send the records of a partition again, and returns their number. If a retry of the partition is
+// under way, startRetry changes nothing.
+func (q *quarantine) startRetry(p metadata.PartitionID) (records int64, err error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, s := range q.sets() {
+		if s.isSent && s.origin == p && s.count() > 0 {
+			return s.count(), nil
+		}
+	}
+	s := findSet(q.store, setName(p, false))
+	if s == nil || s.count() == 0 {
+		return 0, nil
+	}
+	records = s.count()
+	_, err = q.store.SetAside(s.name)
+	return records, err
+}
+
+// wake has retryQuarantined call advanceRetries now.
+func (q *quarantine) wake() { retry.Wake(q.wakeUp) }
+
+// retryInterval is the pause after which a retry goes on by itself, as when its partition was resumed.
+const retryInterval = 5 * time.Second
+
+// retryQuarantined sends quarantined records again when an operator has ordered it, until ctx ends.
+func (o *Outbox) retryQuarantined(ctx context.Context) error {
+	tick := time.NewTicker(retryInterval)
+	defer tick.Stop()
+	for {
+		o.advanceRetries()
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-o.quarantine.wakeUp:
+		case <-tick.C:
+		}
+	}
+}
+
+// sentSets returns the sets that are sent again.
+func (q *quarantine) sentSets() []*refusedSet {
+	return slices.DeleteFunc(q.currentSets(), func(s *refusedSet) bool { return !s.isSent })
+}
+
+// advanceRetries calls advanceRetry for each set that is sent again.
+func (o *Outbox) advanceRetries() {
+	o.quarantine.turn <- struct{}{}
+	defer func() { <-o.quarantine.turn }()
+	for _, s := range o.quarantine.sentSets() {
+		if err := o.advanceRetry(s); err != nil {
+			o.log.Warn("quarantined records can't be sent again now", "partition", s.origin, "error", err)
+		}
+	}
+}
+
+// advanceRetry adds a set to the drain, or deletes it if all of its records are sent. The set of a paused partition waits.
+func (o *Outbox) advanceRetry(s *refusedSet) error {
+	q, state := o.quarantine, o.store.State()
+	log := q.retryLog(s)
+	key := drain.StateKey(log.id)
+	if drain.IsPaused(o.Cursors.Get(drain.StateKey(s.origin))) { // perhaps at another gateway
+		o.haltRetry(log)
+		return nil
+	}
+	if state.Get(key) == nil {
+		if err := state.PutSync(key, o.retryCursor(s, log.id)); err != nil {
+			return err
+		}
+	}
+	if !o.drainsHere(log.id) {
+		if err := o.addDrain(log, drain.Tenure{Epoch: drain.EpochForeign}); err != nil {
+			return err
+		}
+	}
+	at, _ := o.Drain.Cursor(log.id)
+	log.SetCursor(at)
+	if max(at, log.StartOffset()) < log.EndOffset() {
+		return nil
+	}
+	<-o.Drain.Remove(log.id)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if err := q.remove(s); err != nil {
+		return err
+	}
+	o.log.Info("quarantined records were sent again", "partition", s.origin, "records", log.EndOffset())
+	return o.dropRetryCursor(log)
+}
+
+// haltRetry takes the log of a set out of the drain, until advanceRetry adds it again.
+func (o *Outbox) haltRetry(log retryLog) {
+	if o.Drain != nil {
+		<-o.Drain.Remove(log.id)
+	}
+	if at, err := drain.DrainedOffset(o.store.State().Get(drain.StateKey(log.id)), log); err == nil { // else it has not begun
+		log.SetCursor(at)
+	}
+}
+
+// dropRetryCursor deletes the cursor of a set that was deleted.
+func (o *Outbox) dropRetryCursor(log retryLog) error {
+	key := drain.StateKey(log.id)
+	_, err := o.store.State().Drop(key, func(other string) bool { return other == key })
+	return err
+}
+
+// retryCursor returns the first cursor of a set, with the target of the partition's live flow. Copies of a card get the same
+// producer id only if they have the same records.
+func (o *Outbox) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
+	c := drain.NewCursor(0)
+	c.LogEpoch = drain.EpochForeign
+	if _, n := s.lastNote(); n != nil {
+		sum := sha256.Sum256(fmt.Append(nil, id, n.Next, n.CRC, n.Last.UnixNano()))
+		c.Seed = 1<<52 | int64(binary.BigEndian.Uint64(sum[:])>>12) // in the range of the drain's producer ids
+		c.Producer = c.Seed
+	}
+	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(s.origin))); err == nil { // else it was never drained
+		c.Target = live.Target
+	}
+	return drain.EncodeCursor(c)
+}
+
+// RetryDrain carries out status.RetryDrain. On a site it asks the other gateways with quarantined records, too.
+func (o *Outbox) RetryDrain(ctx context.Context, order status.RetryOrder) (answer status.RetryAnswer, err error) {
+	var others []string
+	if !o.cfg.IsAlone && !order.Here {
+		others = o.site.WithQuarantine()
+	}
+	if o.Drain == nil && len(others) == 0 {
+		return answer, status.ErrNoUplink
+	}
+	if o.Drain != nil {
+		if answer, err = o.retryHere(order); err != nil {
+			return answer, err
+		}
+	}
+	order.Here = true
+	for _, r := range status.Ask(o.site, others, func(c *status.Client) (status.RetryAnswer, error) { return status.RetryDrain.Send(ctx, c, order) }) {
+		answer.Done = append(answer.Done, r.Answer.Done...)
+		if r.Err != nil {
+			answer.Elsewhere = append(answer.Elsewhere, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
+		}
+	}
+	return answer, nil
+}
+
+// retryHere sends the records in this gateway's quarantine again.
+func (o *Outbox) retryHere(order status.RetryOrder) (answer status.RetryAnswer, err error) {
+	if order.Stream == metadata.QuarantineStream {
+		order.Stream = ""
+	}
+	if err := o.quarantine.checkOpen(); err != nil {
+		return answer, err
+	}
+	here := o.quarantine.partitions()
+	for p := range here {
+		if order.Stream != "" && order.Stream != p.Stream || order.Partition != status.AllPartitions && order.Partition != p.Partition {
+			delete(here, p)
+		}
+	}
+	if len(here) == 0 {
+		_, err := o.selected(order.Stream, order.Partition)
+		return answer, err
+	}
+	for _, p := range slices.SortedFunc(maps.Keys(here), metadata.PartitionID.Compare) {
+		records, failed := o.quarantine.startRetry(p)
+		if failed != nil {
+			err = errors.Join(err, fmt.Errorf("%s: %w", p, failed))
+			continue
+		}
+		answer.Done = append(answer.Done, status.Retry{Partition: p.String(), Records: records})
+		o.log.Info("sending quarantined records again, on an operator's order", "partition", p, "records", records)
+	}
+	o.quarantine.wake()
+	o.Drain.RetryNow()
+	return answer, err
+}
+
+// skipQuarantined is SkipDrain for metadata.QuarantineStream. It deletes all records, so their number stands for the offset.
+// That also ends retries: one may never end by itself, if flash has no room for the records that are refused again.
+func (o *Outbox) skipQuarantined(order *status.SkipOrder) (status.SkipAnswer, error) {
+	q := o.quarantine
+	if err := q.checkOpen(); err != nil {
+		return status.SkipAnswer{}, err
+	}
+	if order.Try {
+		records, err := q.discard(0, true)
+		return status.SkipAnswer{Next: records, Records: records}, err
+	}
+	if order.To == status.SkipToEnd {
+		order.To = math.MaxInt64
+	}
+	q.turn <- struct{}{}
+	defer func() { <-q.turn }()
+	sent := q.sentSets()
+	for _, s := range sent {
+		o.haltRetry(q.retryLog(s))
+	}
+	records, err := q.discard(order.To, false)
+	if records > 0 {
+		o.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "why", order.Why)
+	}
+	if err != nil {
+		return status.SkipAnswer{}, err
+	}
+	for _, s := range sent {
+		_ = o.dropRetryCursor(q.retryLog(s)) // a cursor that is left does no harm
+	}
+	if o.Drain != nil {
+		o.Drain.RetryNow() // partitions may wait for room
+	}
+	return status.SkipAnswer{Next: records, Records: records}, nil
+}

@@ -1,0 +1,102 @@
+package uplink
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// SaveCursors saves the site's drain cursors in the store. If this gateway leaves the site, or loses the quorum's file, its
+// drain goes on from there with the same producer ids. These are computed from the log's seed, so a new seed is made
+// durable at once. before is the image of the last call, or an empty one: partitions without a change are skipped.
+func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.Image) error {
+	state, hasNewSeed := store.State(), false
+	self, _ := image.Member(gateway)
+	for _, log := range store.Logs() {
+		p := log.Partition()
+		partition := image.Partition(p)
+		if partition == nil {
+			continue
+		}
+		key, drained := drain.StateKey(p), image.Drains[p]
+		isSaved := len(state.Get(key)) > 0
+		if isSaved && isUnchanged(before, image, p) {
+			continue
+		}
+		isAdopted := metadata.IsAdopted(p.Stream) // it has no new records, and needs no seed
+		mayHaveDiverged := !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch()
+		if isAdopted {
+			mayHaveDiverged = mayHaveDiverged && partition.Unclean > 0
+		}
+		if isSaved && mayHaveDiverged {
+			continue // the site may have gone on without some of these records, and has given their offsets to others
+		}
+		cursor := siteCursor(store, image, p, 0)
+		lacksSeed := isOfEarlierEra(drained, partition.LeaderEpoch) && !isAdopted
+		if lacksSeed {
+			cursor = drain.LearnSeed(cursor, partition.LeaderEpoch, logSeed(image, p))
+		}
+		if !bytes.Equal(state.Get(key), cursor) {
+			state.Put(key, cursor)
+			hasNewSeed = hasNewSeed || lacksSeed || !isSaved
+		}
+	}
+	if !hasNewSeed {
+		return nil
+	}
+	return store.SaveFacts()
+}
+
+// isUnchanged reports whether two images have the same state and cursor of a partition that the second one has.
+func isUnchanged(before, image *metadata.Image, p metadata.PartitionID) bool {
+	was, a, b := before.Partition(p), before.Drains[p], image.Drains[p]
+	return was != nil && was.PartitionEpoch == image.Partition(p).PartitionEpoch && before.Streams[p.Stream].ID == image.Streams[p.Stream].ID &&
+		a.LeaderEpoch == b.LeaderEpoch && bytes.Equal(a.Cursor, b.Cursor)
+}
+
+// siteCursor returns the site's drain cursor of a partition. If the site has none, it returns a new one that begins at
+// start, with the seeds that this gateway has saved. So gateways that have left the site send the same records with the
+// same producer ids.
+func siteCursor(store *segstore.Store, image *metadata.Image, p metadata.PartitionID, start int64) []byte {
+	if cursor := image.Drains[p].Cursor; len(cursor) > 0 {
+		return cursor
+	}
+	return drain.Undrained(store.State().Get(drain.StateKey(p)), start)
+}
+
+// isOfEarlierEra reports whether the site has no cursor of a partition, or one from before the site was formed again. Such a
+// cursor lacks the log's current seed.
+func isOfEarlierEra(d metadata.Drain, leaderEpoch int32) bool {
+	return len(d.Cursor) == 0 || d.LeaderEpoch/metadata.EpochGap < leaderEpoch/metadata.EpochGap
+}
+
+// RestoreReleased sets the released offset of a site's log from the cursor that SaveCursors has saved. Call it before the
+// replicas run: they learn later offsets from the drainer.
+func RestoreReleased(store *segstore.Store, log *segstore.Log) error {
+	saved := store.State().Get(drain.StateKey(log.Partition()))
+	if len(saved) == 0 {
+		return nil
+	}
+	next, err := drain.DrainedOffset(saved, log)
+	if err != nil {
+		return fmt.Errorf("%s: %w", log.Partition(), err)
+	}
+	log.Release(next)
+	return nil
+}
+
+// logSeed returns the number from which the drain computes the producer ids for a partition of a site. All replicas can
+// compute it, also after they have left the site.
+func logSeed(image *metadata.Image, p metadata.PartitionID) int64 {
+	s := image.Streams[p.Stream]
+	if s == nil {
+		return 0
+	}
+	sum := sha256.Sum256(fmt.Append(nil, image.Site, " ", image.Salt, " ", s.ID, " ", p.Partition))
+	return int64(binary.BigEndian.Uint64(sum[:]) >> 1)
+}

@@ -1,0 +1,182 @@
+package sender
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+
+	"cistern/agent/config"
+	"cistern/bridge/downlink"
+	"cistern/bridge/kafka"
+	"cistern/gossip/base/await"
+)
+
+type fakeKafka struct {
+	*Sender
+	t       *testing.T
+	cluster *kfake.Cluster
+	other   *kgo.Client
+}
+
+// newKafka starts a centre whose sites share the topic "orders".
+func newKafka(t *testing.T, opts ...kfake.Opt) *fakeKafka {
+	cluster, err := kfake.NewCluster(append(opts, kfake.NumBrokers(1), kfake.SeedTopics(5, "orders"))...)
+	await.NoError(t, err)
+	t.Cleanup(cluster.Close)
+	c := config.Default()
+	c.Gateway.Site, c.Downlink.Topic = "plant-7", "orders"
+	c.Uplink.Kafka.Brokers, c.Uplink.Kafka.Topic = cluster.ListenAddrs(), "{site}.{stream}"
+	centre, err := Open(&c)
+	await.NoError(t, err)
+	t.Cleanup(centre.Close)
+	other, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.ConsumeTopics("orders"), kgo.FetchMaxWait(10*time.Millisecond))
+	await.NoError(t, err)
+	t.Cleanup(other.Close)
+	return &fakeKafka{centre, t, cluster, other}
+}
+
+// stored sends a last order, and returns those before it.
+func (k *fakeKafka) stored() (all []*kgo.Record) {
+	ctx := await.Context(k.t)
+	await.NoError(k.t, k.Send(ctx, &Command{Topic: "last"}))
+	for len(all) == 0 || string(all[len(all)-1].Key) != "last" {
+		all = append(all, k.other.PollFetches(ctx).Records()...)
+		await.NoError(k.t, ctx.Err())
+	}
+	return all[:len(all)-1]
+}
+
+// lossyConn ends in place of the answer to the first order "door/open".
+type lossyConn struct {
+	net.Conn
+	writes *atomic.Int32 // of that order, on all connections
+	loses  atomic.Bool
+}
+
+func (c *lossyConn) Write(b []byte) (int, error) {
+	c.loses.Store(bytes.Contains(b, []byte("door/open")) && c.writes.Add(1) == 1)
+	return c.Conn.Write(b)
+}
+
+func (c *lossyConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if c.loses.Load() {
+		return 0, io.EOF
+	}
+	return n, err
+}
+
+func (k *fakeKafka) loseAnswer() {
+	var writes atomic.Int32
+	k.config.Dial = func(_ context.Context, network, address string) (net.Conn, error) {
+		c, err := net.Dial(network, address)
+		return &lossyConn{Conn: c, writes: &writes}, err
+	}
+	k.client = kafka.New(k.config)
+}
+
+func TestOrdersOfASiteShareAPartition(t *testing.T) {
+	k := newKafka(t)
+	for i := range 10 {
+		await.NoError(t, k.Send(await.Context(t), &Command{ID: "id", Topic: fmt.Sprint("press-", i), QoS: 2, Retain: true, Expiry: time.Minute, Device: "d"}))
+	}
+	all := k.stored()
+	if len(all) != 10 || slices.ContainsFunc(all, func(r *kgo.Record) bool { return r.Partition != all[0].Partition }) {
+		t.Fatalf("got %d orders, or several partitions", len(all))
+	}
+	const want = "[{cistern.receipt id} {cistern.site plant-7} {mqtt.qos 2} {mqtt.retain 1} {mqtt.expiry 60} {cistern.device d}]"
+	if got := fmt.Sprintf("%s", all[0].Headers); got != want {
+		t.Errorf("got the headers %s", got)
+	}
+}
+
+func TestLostAnswerRepeatsNoOrder(t *testing.T) {
+	for _, hasProducer := range []bool{true, false} {
+		k := newKafka(t)
+		var want error
+		if !hasProducer {
+			want = ErrUnclear
+			k.cluster.ControlKey(int16(kmsg.InitProducerID), func(req kmsg.Request) (kmsg.Response, error, bool) {
+				resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
+				resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
+				return resp, nil, true
+			})
+		}
+		k.loseAnswer()
+		if err := k.Send(await.Context(t), &Command{Topic: "door/open"}); !errors.Is(err, want) {
+			t.Errorf("producer id %v: got %v, want %v", hasProducer, err, want)
+		}
+		if n := len(k.stored()); n != 1 {
+			t.Errorf("producer id %v: the centre has %d orders", hasProducer, n)
+		}
+	}
+}
+
+// The topic of the receipts does not exist at first. It has those of other orders and sites, and envelopes.
+func TestReceiptsAreFound(t *testing.T) {
+	const topic = "plant-7.cistern-receipts"
+	k, ctx := newKafka(t), await.Context(t)
+	await.NoError(t, k.Watch(ctx, "1"))
+	if err := k.poll(ctx); !errors.Is(err, kerr.UnknownTopicOrPartition) {
+		t.Fatalf("without the topic: got %v", err)
+	}
+	_, err := kadm.NewClient(k.other).CreateTopic(ctx, 3, 1, nil, topic)
+	await.NoError(t, err)
+	write := func(site, id, value string) {
+		r := &kgo.Record{Topic: topic, Key: []byte(downlink.ReceiptKey(site, id)), Value: []byte(value)}
+		await.NoError(t, k.other.ProduceSync(ctx, r).FirstErr())
+	}
+	expect := func(want downlink.State) {
+		t.Helper()
+		if r, err := k.Receipt(ctx); err != nil || r.State != want {
+			t.Fatalf("got %+v, %v; want %s", r, err, want)
+		}
+	}
+	write("plant-7", "2", `{"state":"rejected"}`)
+	write("plant-9", "1", `{"state":"rejected"}`)
+	write("plant-7", "1", `no JSON`)
+	write("plant-7", "1", `{"state":"pending"}`)
+	write("plant-7", "1", `{"topic":"x","value":{"state":"delivered"}}`)
+	expect(downlink.Pending)
+	expect(downlink.Delivered)
+
+	await.NoError(t, k.Watch(ctx, "2"))
+	write("plant-7", "2", `{"state":"expired"}`)
+	expect(downlink.Expired)
+
+	k.cluster.Close()
+	await.True(t, func() bool {
+		short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+		defer cancel()
+		_, err := k.Receipt(short)
+		return strings.Contains(err.Error(), "the centre can't be reached")
+	}, "the fault in place of the timeout")
+}
+
+// A command needs neither a producer id nor a codec.
+func TestSendToLimitedBrokers(t *testing.T) {
+	versions := kversion.Stable()
+	versions.SetMaxKeyVersion(kmsg.InitProducerID.Int16(), -1)
+	versions.SetMaxKeyVersion(kmsg.Fetch.Int16(), 4)
+	k := newKafka(t, kfake.MaxVersions(versions), kfake.SeedTopics(1, "plant-7.cistern-receipts"))
+	await.NoError(t, k.Watch(await.Context(t), "1"))
+	await.NoError(t, k.Send(await.Context(t), &Command{Topic: strings.Repeat("compressible/", 100)}))
+	if all := k.stored(); len(all) != 1 || all[0].Attrs.CompressionType() != 0 {
+		t.Errorf("got %+v, want one uncompressed record", all)
+	}
+}

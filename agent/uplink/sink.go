@@ -1,0 +1,134 @@
+package uplink
+
+import (
+	"cmp"
+	"fmt"
+
+	"cistern/agent/config"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/drain/mqttsink"
+	"cistern/gossip/metadata"
+)
+
+// CheckUplink returns an error if the uplink's templates, certificates or password files can't be used.
+func (o *Outbox) CheckUplink() (err error) {
+	if o.config.Uplink.Centre() != config.CentreNone {
+		_, err = o.newSink()
+	}
+	return err
+}
+
+// newSink returns the sink for the configured kind of centre. It does not connect yet.
+func (o *Outbox) newSink() (sink drain.Sink, err error) {
+	if o.network.Proxy, err = openProxy(o.cfg.Logins, &o.config.Uplink.Proxy); err != nil {
+		return nil, fmt.Errorf("uplink: %w", err)
+	}
+	if o.config.Uplink.Centre() == config.CentreMQTT {
+		sink, err = o.newMQTTSink()
+	} else {
+		sink, err = o.newKafkaSink()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("uplink: %w", err)
+	}
+	return sink, nil
+}
+
+func (o *Outbox) newKafkaSink() (drain.Sink, error) {
+	c, err := o.kafkaConfig()
+	if err != nil {
+		return nil, err
+	}
+	return kafkasink.New(c)
+}
+
+func (o *Outbox) kafkaConfig() (kafkasink.Config, error) {
+	k := &o.config.Uplink.Kafka
+	client, err := openKafka(o.cfg.Logins, k, o.config.Gateway.Name, o.dial)
+	if err != nil {
+		return kafkasink.Config{}, err
+	}
+	var state drain.State
+	if o.store != nil { // a check opens no store
+		state = o.store.State()
+	}
+	mode, err := kafkasink.ParseMode(k.Mode)
+	var onlyStream string
+	if streams := o.config.DrainedStreams(); len(streams) == 1 {
+		onlyStream = streams[0]
+	}
+	return kafkasink.Config{
+		Client: client, Site: o.config.Gateway.Site, Topic: k.Topic, OnlyStream: onlyStream, Mode: mode,
+		CreateTopics: k.CreateTopics, Partitions: o.topicPartitions, TargetOf: o.targetOf, State: state,
+		Logger:       o.log,
+		RequestBytes: metadata.BatchBytesMax, // some services close the connection after a request of 1 MiB
+	}, err
+}
+
+// topicPartitions returns the number of partitions for the topic of a stream. It is the highest number that the stream
+// has, or had when a log of it was set aside.
+func (o *Outbox) topicPartitions(stream string) int32 {
+	n := o.cfg.Stream(stream).Partitions
+	if o.store == nil { // a check opens no store
+		return n
+	}
+	for _, c := range o.store.Streams() {
+		if metadata.Origin(c.Name) == stream {
+			n = max(n, c.Partitions)
+		}
+	}
+	return n
+}
+
+// targetOf returns the number of a partition at the centre; see metadata.FirstTarget. It stays the same for streams
+// that were set aside, and for copies of a card.
+func (o *Outbox) targetOf(p metadata.PartitionID) int64 {
+	if metadata.IsRetry(p.Stream) {
+		p.Stream = metadata.Origin(p.Stream)
+	}
+	c, _ := o.store.Stream(p.Stream)
+	return c.FirstTarget + int64(p.Partition)
+}
+
+// newMQTTSink returns a sink for a central MQTT broker.
+func (o *Outbox) newMQTTSink() (drain.Sink, error) {
+	m := &o.config.Uplink.MQTT
+	c := mqttsink.Config{
+		URL: m.URL, ClientID: o.ClientID(), User: m.User,
+		Site: o.config.Gateway.Site, Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: o.dial, Logger: o.log,
+		Origin: o.cfg.Origin, ALPN: m.ALPN, Protocol: m.Protocol, Topics: m.Rules(), IsCurrent: o.isCurrent, LogEnd: o.logEnd,
+		KeepAlive: m.KeepAlive, FallbackURLs: m.FallbackURLs, StateTopic: m.RemoteStateTopic,
+		Retain: m.Retain && !o.config.Uplink.Envelope, // an envelope is never empty, so it could not delete a retained message
+	}
+	if m.IsBridge() {
+		c.Role, c.Restorable = o.bridgeRole, o.restorable
+	}
+	login, err := o.cfg.Logins.Open(m.TLS, m.PasswordFile)
+	if err != nil {
+		return nil, err
+	}
+	c.Password, c.TLS = login.Password, login.TLS
+	o.network.OmitsProbes = o.config.Downlink.Topic != "" // that saves more than the connection for commands costs
+	return mqttsink.New(c)
+}
+
+// ClientID returns the client id at a central MQTT broker. Gateways with the same one would disconnect each other.
+func (o *Outbox) ClientID() string {
+	return cmp.Or(o.config.Uplink.MQTT.ClientID, "cistern-"+o.config.Gateway.Site+"-"+o.config.Gateway.Name+"-"+o.cfg.InstanceID)
+}
+
+// IsV311 reports whether the uplink leads to a broker that supports only MQTT 3.1.1.
+func (o *Outbox) IsV311() bool {
+	sink, ok := o.sink.(*mqttsink.Sink)
+	return ok && sink.IsV311()
+}
+
+// Poster returns the sender of reports to the upstream, or nil if none are sent.
+func (o *Outbox) Poster() drain.Poster {
+	if o.config.Uplink.OmitsReports {
+		return nil
+	}
+	poster, _ := o.sink.(drain.Poster)
+	return poster
+}

@@ -1,0 +1,104 @@
+package uplink
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	mqtt "github.com/eclipse/paho.mqtt.golang"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/mqtt/mosquittotest"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// drainRecord runs the agent's drain until the end of the test, and appends a record.
+func (g *gateway) drainRecord(t *testing.T) {
+	t.Helper()
+	g.runDrain(t)
+	g.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Key: []byte("plant/t"), Value: []byte("21.5")})
+}
+
+func (g *gateway) runDrain(t *testing.T) {
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error, 1)
+	go func() { done <- g.Drain.Run(ctx) }()
+	t.Cleanup(func() {
+		cancel()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func secretFile(t *testing.T, text string) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(file, []byte(text+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+// TestMQTTUplink: the settings in uplink.mqtt lead to a working sink, tested with Mosquitto.
+func TestMQTTUplink(t *testing.T) {
+	dir := t.TempDir()
+	if out, err := exec.Command("mosquitto_passwd", "-b", "-c", dir+"/users", "cistern", "s3cret").CombinedOutput(); err != nil {
+		t.Skipf("mosquitto_passwd: %v %s", err, out)
+	}
+	address := mosquittotest.Start(t, "allow_anonymous false\npassword_file "+dir+"/users").Address
+	received := make(chan string, 1)
+	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetUsername("cistern").SetPassword("s3cret").SetAutoReconnect(false))
+	await.True(t, func() bool { token := c.Connect(); token.Wait(); return token.Error() == nil }, "the broker")
+	defer c.Disconnect(0)
+	c.Subscribe("central/#", 1, func(_ mqtt.Client, m mqtt.Message) { received <- m.Topic() + " " + string(m.Payload()) }).Wait()
+	a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n[uplink.mqtt]\nurl = 'mqtt://%s'\nuser = 'cistern'\npassword_file = %q\nprefix = 'central/'\n", address, secretFile(t, "s3cret")))
+	a.drainRecord(t)
+	if got := await.Value(t, received, "the record"); got != "central/plant/t 21.5" {
+		t.Errorf("got %q, want topic central/plant/t and value 21.5", got)
+	}
+}
+
+// TestUplinkSecretsMissing: a missing file is an error at the start.
+func TestUplinkSecretsMissing(t *testing.T) {
+	for _, toml := range []string{
+		"[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\nuser = 'u'\npassword_file = '/nowhere'\n",
+		"[uplink.mqtt]\nurl = 'mqtts://127.0.0.1:1'\n[uplink.mqtt.tls]\nca_file = '/nowhere'\n",
+	} {
+		if err := New(Config{File: newConfig(t, toml), Logins: new(certs.Logins)}).CheckUplink(); err == nil || !strings.Contains(err.Error(), "/nowhere") {
+			t.Errorf("%s: got %v, want an error for /nowhere", toml, err)
+		}
+	}
+}
+
+// Ingest stores a small batch uncompressed. On the uplink it has the codec of its stream all the same.
+func TestSmallBatchReachesKafkaCompressed(t *testing.T) {
+	address := startKafka(t, kfake.SeedTopics(1, "mqtt")).ListenAddrs()[0]
+	g := open(t, fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", address))
+	g.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: today.UnixMilli(), Value: bytes.Repeat([]byte("21.5,"), 200)})
+	g.runDrain(t)
+	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ConsumeTopics("mqtt"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	fetches := client.PollFetches(ctx)
+	if err := fetches.Err(); err != nil {
+		t.Fatal(err)
+	}
+	if got := metadata.Codec(fetches.Records()[0].Attrs.CompressionType()); got != metadata.CodecGzip {
+		t.Errorf("got codec %s, want gzip", got)
+	}
+}

@@ -1,0 +1,193 @@
+package uplink
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+	"cistern/segstore/replica"
+)
+
+// Describe adds the uplink, the streams with their backlog, and the quarantine to a status.
+func (o *Outbox) Describe(d *status.Document) {
+	d.Uplink, d.Streams = o.uplinkStatus(time.Now())
+	d.Storage.Lost = append(d.Storage.Lost, o.quarantine.losses()...)
+	d.Unproven = drain.LoadUnproven(o.store.State())
+	d.Retimed = drain.LoadRetimed(o.store.State())
+	o.describeQuarantine(d)
+}
+
+// Dismiss dismisses the possible duplicates, the replaced timestamps, and the losses of the dead-letter queue.
+func (o *Outbox) Dismiss() error {
+	return errors.Join(drain.DismissUnproven(o.store.State()), drain.DismissRetimed(o.store.State()), o.quarantine.dismissLosses())
+}
+
+// UplinkState returns drain.Uplink.State.
+func (o *Outbox) UplinkState() string {
+	if o.Drain == nil {
+		return drain.UplinkNone
+	}
+	u := o.sink.Uplink()
+	markIfSilent(&u, o.network.Link(), time.Now())
+	return u.State
+}
+
+// Quarantined returns the number of records in this gateway's dead-letter queue.
+func (o *Outbox) Quarantined() (records int64) {
+	for _, n := range o.quarantine.partitions() {
+		records += n
+	}
+	return records
+}
+
+// LosesLarge reports whether large packets to the centre get no answer, although small ones do.
+func (o *Outbox) LosesLarge() bool { return o.network.LosesLarge() }
+
+// uplinkStatus returns the status of the uplink, and of all streams.
+func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
+	out, drains := drain.Uplink{State: drain.UplinkNone}, map[metadata.PartitionID]drain.PartitionStatus{}
+	if o.Drain != nil {
+		s := o.Drain.Status()
+		out = s.Uplink
+		out.Kind = o.config.Uplink.Centre()
+		o.addLink(&out)
+		if out.State == drain.UplinkUp {
+			out.LastError = "" // of a former connection
+		}
+		for _, p := range s.Partitions {
+			drains[p.Partition] = p
+		}
+	}
+	streams := []status.Stream{}
+	for _, c := range o.streams() {
+		s := o.streamStatus(c, drains, now)
+		if metadata.IsForeign(c.Name) || o.site.IsOutside() {
+			hasDropped := slices.ContainsFunc(s.Partitions, func(p status.Partition) bool { return p.NewlyDropped > 0 })
+			if s.Backlog.Records == 0 && !hasDropped && !o.hasDiverged(c.Name) {
+				continue
+			}
+			s.Origin = metadata.Origin(c.Name)
+		}
+		streams = append(streams, s)
+	}
+	return out, streams
+}
+
+// streams returns the streams of the site. After these it returns streams that were set
+// aside, or will be when this gateway joins its site.
+func (o *Outbox) streams() (all []metadata.StreamConfig) {
+	all = o.site.Streams()
+	if o.cfg.IsAlone { // the status of a table is that of its replicas
+		all = slices.DeleteFunc(all, func(c metadata.StreamConfig) bool { return metadata.IsTable(c.Name) })
+	}
+	for _, c := range o.store.Streams() {
+		isOrphan := metadata.IsForeign(c.Name) || o.site.IsOutside() && !metadata.IsReserved(c.Name)
+		isListed := metadata.IsAdopted(c.Name) && o.site.Image().Streams[c.Name] != nil
+		if isOrphan && !isListed {
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]drain.PartitionStatus, now time.Time) status.Stream {
+	out := status.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: status.Backlog{OldestSeconds: -1}, Partitions: []status.Partition{}}
+	for n := range c.Partitions {
+		id := metadata.PartitionID{Stream: c.Name, Partition: n}
+		p := status.Partition{Partition: n, Backlog: status.Backlog{OldestSeconds: -1}, PartitionStatus: drain.PartitionStatus{Cursor: -1}}
+		if log := o.store.Log(id); log != nil {
+			if d, ok := drains[id]; ok {
+				p.PartitionStatus = d
+			}
+			p.StartOffset, p.HighWatermark, p.EndOffset = log.StartOffset(), log.HighWatermark(), log.EndOffset()
+			if o.site.IsOutside() {
+				p.HighWatermark = p.EndOffset // there is no leader, and the drain sends all records
+			}
+			p.Dropped, p.NewlyDropped, p.DroppedSeconds = log.Dropped(), log.NewlyDropped(), log.SinceDrop().Seconds()
+			p.Backlog = o.backlog(log, &p, now)
+		}
+		if parked := o.store.Log(metadata.PartitionID{Stream: metadata.ParkedPrefix + c.Name, Partition: n}); parked != nil {
+			p.Dropped, p.NewlyDropped = p.Dropped+parked.Dropped(), p.NewlyDropped+parked.NewlyDropped()
+		}
+		if metadata.IsAdopted(c.Name) && !o.hasWholeCopy(id) {
+			if x, isKnown := o.site.Image().Drains[id]; isKnown {
+				p.Backlog.Records = x.Backlog
+			}
+		}
+		out.Backlog.Add(p.Backlog)
+		out.Dropped += p.Dropped
+		out.Quarantined += p.Quarantined
+		out.Partitions = append(out.Partitions, p)
+	}
+	return out
+}
+
+// hasDiverged reports whether a replica of an adopted stream has records here that the site has continued without.
+func (o *Outbox) hasDiverged(stream string) bool {
+	return metadata.IsAdopted(stream) && slices.ContainsFunc(o.cfg.Replicas.Views(), func(v replica.View) bool {
+		return v.Partition.Stream == stream && v.Diverged > 0
+	})
+}
+
+// hasWholeCopy reports whether this gateway has an in-sync replica of a partition.
+func (o *Outbox) hasWholeCopy(id metadata.PartitionID) bool {
+	_, inSync := o.cfg.Replicas.Readable(id)
+	return inSync
+}
+
+// backlog returns the records of a partition that are not at the centre yet.
+func (o *Outbox) backlog(log *segstore.Log, p *status.Partition, now time.Time) status.Backlog {
+	first := max(p.StartOffset, p.Cursor, log.Released())
+	b := status.Backlog{Records: max(0, p.HighWatermark-first), OldestSeconds: -1}
+	if !o.isForCentre(log) {
+		b.Records = 0
+	}
+	if p.Cursor >= 0 { // records between two flows of the drain are at the centre
+		b.Records = min(b.Records, p.Lag)
+	}
+	if b.Records == 0 {
+		return b
+	}
+	b.Bytes = int64(float64(log.Bytes()) * float64(b.Records) / float64(p.HighWatermark-p.StartOffset))
+	if at := o.ageOf(log, first); !at.IsZero() {
+		b.OldestSeconds = max(0, now.Sub(at).Seconds())
+	}
+	return b
+}
+
+// age is the time of the record at an offset.
+type age struct {
+	offset int64
+	time   time.Time
+}
+
+// ageOf returns the time of the record at an offset, or zero if it can't be read. It reads the log only if the offset
+// has changed.
+func (o *Outbox) ageOf(log *segstore.Log, offset int64) time.Time {
+	if known, ok := o.ages.Load(log.Partition()); ok && known.(age).offset == offset {
+		return known.(age).time
+	}
+	first, _ := batchTimes(log, offset)
+	if !first.IsZero() {
+		o.ages.Store(log.Partition(), age{offset, first})
+	}
+	return first
+}
+
+// batchTimes returns the times of the first and the last record in the batch with an offset, or zero if it can't be read.
+func batchTimes(log *segstore.Log, offset int64) (first, last time.Time) {
+	b, err := log.Read(offset, nil, 0)
+	if err != nil {
+		return first, last
+	}
+	h, err := batch.ParseHeader(b)
+	if err != nil {
+		return first, last
+	}
+	return time.UnixMilli(h.BaseTimestamp).UTC(), time.UnixMilli(h.MaxTimestamp).UTC()
+}

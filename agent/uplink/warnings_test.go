@@ -1,0 +1,198 @@
+package uplink
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/agent/status"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/kafka"
+	"cistern/segstore/batch"
+)
+
+// faultyCentre is a Kafka cluster with a fault, in virtual time.
+type faultyCentre struct {
+	fake       *kfake.Cluster
+	dial       func(ctx context.Context, address string) (net.Conn, error)
+	isRepaired atomic.Bool
+
+	bytesPerSecond int // of the uplink; 0 without a limit
+}
+
+// refuse makes the centre answer requests of a kind with an error until it is repaired.
+func (c *faultyCentre) refuse(key kmsg.Key, err *kerr.Error) {
+	c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: err, Count: -1, When: func(kmsg.Request) bool { return !c.isRepaired.Load() }})
+}
+
+// ignore makes the centre not answer requests of a kind until it is repaired.
+func (c *faultyCentre) ignore(key kmsg.Key) {
+	c.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
+		c.fake.KeepControl()
+		if c.isRepaired.Load() {
+			return nil, nil, false
+		}
+		return nil, nil, true
+	})
+}
+
+// slowConn is a connection with a limited rate.
+type slowConn struct {
+	net.Conn
+	bytesPerSecond int
+}
+
+func (c slowConn) Write(b []byte) (int, error) {
+	time.Sleep(time.Duration(len(b)) * time.Second / time.Duration(c.bytesPerSecond))
+	return c.Conn.Write(b)
+}
+
+// TestDrainWarnings: if the centre takes no records there is a warning with the reason within a minute. It ends when records
+// are drained again. There is no warning for a slow uplink.
+func TestDrainWarnings(t *testing.T) {
+	unreachable := func(wait bool) func(c *faultyCentre) {
+		return func(c *faultyCentre) {
+			dial := c.dial
+			c.dial = func(ctx context.Context, address string) (net.Conn, error) {
+				switch {
+				case address == "kafka1:9092":
+					return dial(ctx, "localhost:9092")
+				case c.isRepaired.Load():
+					return dial(ctx, address)
+				case wait:
+					<-ctx.Done()
+				}
+				return nil, &net.OpError{Op: "dial", Net: "tcp", Err: errors.New("refused")}
+			}
+		}
+	}
+	for name, test := range map[string]struct {
+		fault func(c *faultyCentre)
+		want  string // part of the warning's detail; "" for no warning
+		bytes int    // size of a record
+	}{
+		"not authorized":                  {func(c *faultyCentre) { c.refuse(kmsg.Produce, kerr.TopicAuthorizationFailed) }, "kafka-acls.sh --bootstrap-server kafka1:9092", 10},
+		"too few replicas":                {func(c *faultyCentre) { c.refuse(kmsg.Produce, kerr.NotEnoughReplicas) }, "min.insync.replicas", 10},
+		"a full disk":                     {func(c *faultyCentre) { c.refuse(kmsg.Produce, kerr.KafkaStorageError) }, "disk is full", 10},
+		"an unknown error":                {func(c *faultyCentre) { c.refuse(kmsg.Produce, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
+		"no leader":                       {func(c *faultyCentre) { c.refuse(kmsg.Metadata, kerr.LeaderNotAvailable) }, "has no leader", 10},
+		"no offsets":                      {func(c *faultyCentre) { c.refuse(kmsg.ListOffsets, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
+		"batches are never answered":      {func(c *faultyCentre) { c.ignore(kmsg.Produce) }, "no answer in time", 10},
+		"offsets are never answered":      {func(c *faultyCentre) { c.ignore(kmsg.ListOffsets) }, "answer", 10}, // after 30 s, or after the first attempt
+		"nothing is ever answered":        {func(c *faultyCentre) { c.ignore(kmsg.Metadata) }, "[uplink.kafka]: ", 10},
+		"a wrong address of the broker":   {unreachable(false), "advertised.listeners", 10},
+		"an address that does not answer": {unreachable(true), "advertised.listeners", 10},
+		"a wrong address, and no topic": {func(c *faultyCentre) {
+			unreachable(false)(c)
+			c.refuse(kmsg.Metadata, kerr.UnknownTopicOrPartition)
+		}, "advertised.listeners", 10},
+		"a slow uplink": {func(c *faultyCentre) { c.bytesPerSecond = 20_000 }, "", 900_000},
+		"no fault":      {func(c *faultyCentre) {}, "", 10},
+	} {
+		log := sinktest.NewLog("mqtt", 0)
+		for range 3 {
+			log.AppendRecords(t, 1, func(r *batch.Record) { r.Value = noise(test.bytes) })
+		}
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newCentre(t)
+				test.fault(c)
+				c.checkWarning(t, log, test.bytes, test.want)
+			})
+		})
+	}
+}
+
+// noise returns bytes that can't be compressed.
+func noise(bytes int) []byte {
+	b := make([]byte, bytes)
+	rand.NewChaCha8([32]byte{}).Read(b)
+	return b
+}
+
+func newCentre(t *testing.T) *faultyCentre {
+	var network kfake.VirtualNetwork
+	fake, err := kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(network.Listen))
+	if err == nil {
+		err = fake.CreateTopic("mqtt", 1, map[string]string{"retention.ms": "-1"}) // a limit would cause a note
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // in virtual time; the last requests arrive or time out
+	t.Cleanup(fake.Close)
+	return &faultyCentre{fake: fake, dial: func(ctx context.Context, address string) (net.Conn, error) {
+		return network.DialContext(ctx, "tcp", strings.Replace(address, "kafka1", "localhost", 1))
+	}}
+}
+
+// checkWarning drains a log to the centre, and checks the warning after a minute. Then it repairs the centre, and checks that
+// the warning ends.
+func (c *faultyCentre) checkWarning(t *testing.T, log *sinktest.Log, bytes int, want string) {
+	sink, err := kafkasink.New(kafkasink.Config{Logger: sinktest.Logger(), CreateTopics: true, Client: kafka.Config{Brokers: []string{"kafka1:9092"},
+		Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
+			nc, err := c.dial(ctx, address)
+			if err == nil && c.bytesPerSecond > 0 {
+				nc = slowConn{nc, c.bytesPerSecond}
+			}
+			if err != nil {
+				return nil, err
+			}
+			return sinktest.Buffered(nc, 0), nil
+		}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	g := sinktest.Start(t, sink, sinktest.Setup{}, log)
+	var j status.Warner
+	var h status.Health
+	nextWarning := func() (details string) {
+		time.Sleep(5 * time.Second)
+		j.Warn(&h, documentOf(g.Drainer.Status(), int64(bytes)))
+		for _, a := range h.Active() {
+			details += a.Detail
+		}
+		return details
+	}
+	got := ""
+	for range 12 {
+		got = nextWarning()
+	}
+	if want == "" {
+		for g.Cursor(log) < log.HighWatermark() {
+			got += nextWarning()
+		}
+	}
+	if !strings.Contains(got, want) || want == "" && got != "" {
+		t.Errorf("after a minute: got warning %q, want %q", got, want)
+	}
+	c.isRepaired.Store(true)
+	g.AwaitDrained(nil, log)
+	if got := nextWarning(); got != "" {
+		t.Errorf("after all records were drained: got warning %q, want none", got)
+	}
+	g.Stop()
+}
+
+// documentOf returns a status with the state of a drain. bytes is the size of a record.
+func documentOf(s drain.Status, bytes int64) *status.Document {
+	d := &status.Document{Uplink: s.Uplink}
+	d.Uplink.Kind = "kafka"
+	for _, p := range s.Partitions {
+		d.Streams = append(d.Streams, status.Stream{Name: p.Partition.Stream, Backlog: status.Backlog{Records: p.Lag, Bytes: bytes * p.Lag},
+			Partitions: []status.Partition{{Partition: p.Partition.Partition, PartitionStatus: p}}})
+	}
+	return d
+}

@@ -1,0 +1,171 @@
+// Package certs makes TLS configurations from certificate files, and reads passwords. It uses renewed files without a
+// restart. Client is for connections that the gateway opens, Server for those that it accepts.
+package certs
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"cistern/gossip/base/sys"
+
+	"cistern/gossip/base/textfile"
+)
+
+// Client is the TLS configuration for connections that the gateway opens. The tags are the
+// keys in the configuration file.
+type Client struct {
+	Enabled    bool   `toml:"enabled"`
+	CAFile     string `toml:"ca_file"`     // PEM; "" for the system's roots
+	CertFile   string `toml:"cert_file"`   // PEM, client certificate; "" for none
+	KeyFile    string `toml:"key_file"`    // PEM, key of CertFile
+	ServerName string `toml:"server_name"` // expected in the server's certificate; "" for the host name of the address
+
+	MinVersion string `toml:"min_version"` // "1.3", or else TLS 1.2
+	// SkipHostnameCheck accepts a certificate for any name, if a trusted CA has signed it.
+	SkipHostnameCheck bool `toml:"skip_hostname_check"`
+}
+
+// Login has the present TLS configuration and password for connections to one server. It reads their files again when
+// they have changed. While a file is missing or has errors, its former content stays in use.
+type Login struct {
+	tls      *textfile.Value[*tls.Config]
+	password *textfile.Value[string]
+	secrets  []string // paths; may be empty
+}
+
+// Open reads the files of c, and the password or token in passwordFile; "" for none. It returns an error if one of them
+// can't be used.
+func (c Client) Open(passwordFile string) (*Login, error) {
+	if !c.Enabled {
+		c = Client{}
+	}
+	l := &Login{
+		tls:      textfile.NewValue(func(*tls.Config) (*tls.Config, error) { return c.Load() }, c.CAFile, c.CertFile, c.KeyFile),
+		password: textfile.NewValue(func(former string) (string, error) { return readPassword(passwordFile, former) }, passwordFile),
+		secrets:  []string{c.KeyFile, passwordFile},
+	}
+	if err := l.readError(); err != nil {
+		return nil, err
+	}
+	return l, nil
+}
+
+// TLS returns the configuration for the next connection, or nil without TLS. The caller must not change it.
+func (l *Login) TLS() *tls.Config {
+	c, _ := l.tls.Get() // Problem returns the error
+	return c
+}
+
+// Password returns the password for the next connection, or "" without a file.
+func (l *Login) Password() string {
+	password, _ := l.password.Get() // Problem returns the error
+	return password
+}
+
+func (l *Login) readError() error {
+	_, tlsErr := l.tls.Get()
+	_, passwordErr := l.password.Get()
+	return cmp.Or(tlsErr, passwordErr)
+}
+
+// Problem returns an error if the gateway could not start with the present files.
+func (l *Login) Problem() error {
+	if err := l.readError(); err != nil {
+		return fmt.Errorf("%w; the content that was read before stays in use until the gateway is started again", err)
+	}
+	for _, path := range l.secrets {
+		if info, err := os.Stat(path); err == nil && sys.IsExposed(info) {
+			return fmt.Errorf("%s may read %s, so the gateway will not start again: `%s`", sys.ExposedTo(info), path, sys.ProtectCommand(path))
+		}
+	}
+	return nil
+}
+
+// passwordBytesMax is the largest size of a file with a password. Tokens have some kilobytes.
+const passwordBytesMax = 32 << 10
+
+// readPassword returns the password in a file, without line ends after it. A file that had a password and is empty now is
+// being written, or its writer has failed.
+func readPassword(path, former string) (string, error) {
+	if path == "" {
+		return "", nil
+	}
+	b, err := textfile.Read(path, passwordBytesMax)
+	password := strings.TrimRight(string(b), "\r\n")
+	if err == nil && password == "" && former != "" {
+		err = fmt.Errorf("%s is empty", path)
+	}
+	return password, err
+}
+
+// Load reads the files once and returns the configuration, or nil if TLS is not enabled.
+func (c Client) Load() (*tls.Config, error) {
+	if !c.Enabled {
+		return nil, nil
+	}
+	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.ServerName}
+	if c.CAFile != "" {
+		authorities, err := readCAs(c.CAFile)
+		if err != nil {
+			return nil, err
+		}
+		config.RootCAs = poolOf(authorities)
+	}
+	if c.MinVersion == "1.3" {
+		config.MinVersion = tls.VersionTLS13
+	}
+	if c.SkipHostnameCheck {
+		CheckNameWith(config, func(*x509.Certificate) bool { return true })
+	}
+	if c.CertFile == "" {
+		return config, nil
+	}
+	pair, err := readPair(c.CertFile, c.KeyFile)
+	if err != nil {
+		return nil, err
+	}
+	config.Certificates = []tls.Certificate{pair}
+	// Without this function, Go sends no certificate to a server that names other authorities.
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	return config, nil
+}
+
+// CheckNameWith replaces the check of the server's name in config by isExpected. The chain of its certificate is verified as before,
+// and a failure is a *tls.CertificateVerificationError.
+func CheckNameWith(config *tls.Config, isExpected func(leaf *x509.Certificate) bool) {
+	roots, next := config.RootCAs, config.VerifyConnection
+	config.InsecureSkipVerify = true // package tls can't skip the name alone
+	config.VerifyConnection = func(s tls.ConnectionState) error {
+		leaf := s.PeerCertificates[0] // never empty on a client
+		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: poolOf(s.PeerCertificates[1:])})
+		if err == nil && !isExpected(leaf) {
+			err = x509.HostnameError{Certificate: leaf, Host: config.ServerName}
+		}
+		if err != nil {
+			return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
+		}
+		if next != nil {
+			return next(s)
+		}
+		return nil
+	}
+}
+
+// readPair reads a certificate and its key.
+func readPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, certErr := textfile.Read(certFile, fileBytesMax)
+	key, keyErr := textfile.Read(keyFile, fileBytesMax)
+	if err := errors.Join(certErr, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		return pair, fmt.Errorf("%s with %s: %w", certFile, keyFile, err)
+	}
+	return pair, nil
+}

@@ -1,0 +1,87 @@
+package certs_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/certs/certstest"
+)
+
+func write(t *testing.T, file, text string) {
+	t.Helper()
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// The next connection uses renewed files. A missing or incomplete file is reported, and its former content stays in use.
+func TestLoginIsReadAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := certstest.New(t, "ca")
+		files, password := certs.Client{Enabled: true, CAFile: a.File}, filepath.Join(a.Dir, "password")
+		files.CertFile, files.KeyFile = a.Issue("gateway")
+		write(t, password, "first\n")
+		login, err := files.Open(password)
+		if err != nil {
+			t.Fatal(err)
+		}
+		first := login.TLS()
+		for _, file := range []string{files.CAFile, files.CertFile, files.KeyFile, password} {
+			text, _ := os.ReadFile(file)
+			half := string(text[:len(text)/2])
+			if file == password {
+				half = ""
+			}
+			for _, damage := range []func(){func() { os.Remove(file) }, func() { write(t, file, half) }} {
+				damage()
+				time.Sleep(time.Second)
+				c := login.TLS()
+				if err := login.Problem(); err == nil || !strings.Contains(err.Error(), file) {
+					t.Errorf("got problem %v, want one with %s", err, file)
+				}
+				if !c.RootCAs.Equal(a.Pool) || !c.Certificates[0].Leaf.Equal(first.Certificates[0].Leaf) || login.Password() != "first" {
+					t.Errorf("the former content of %s is not in use", file)
+				}
+			}
+			write(t, file, string(text))
+		}
+
+		other := certstest.New(t, "other")
+		if err := os.Rename(other.File, a.File); err != nil {
+			t.Fatal(err)
+		}
+		certFile, keyFile := a.Issue("gateway")
+		renewed := certstest.Load(t, certFile, keyFile)
+		write(t, password, "second\n")
+		time.Sleep(time.Second)
+		c := login.TLS()
+		sent, _ := c.GetClientCertificate(nil)
+		if !c.RootCAs.Equal(other.Pool) || !sent.Leaf.Equal(renewed.Leaf) || login.Password() != "second" || login.Problem() != nil {
+			t.Errorf("the new files are not in use; problem %v", login.Problem())
+		}
+
+		os.Chmod(password, 0o644)
+		if err := login.Problem(); err == nil || !strings.Contains(err.Error(), "chmod 600") {
+			t.Errorf("a password that others may read: got %v, want the command that corrects it", err)
+		}
+	})
+}
+
+func TestPasswordFile(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "password")
+	for text, want := range map[string]string{" s3cret \r\n": " s3cret ", "\xff\xfea\x00b\x00\r\x00\n\x00": "ab", "": ""} {
+		write(t, file, text)
+		if login, err := (certs.Client{}).Open(file); err != nil || login.Password() != want {
+			t.Errorf("%q: got error %v, or another password than %q", text, err, want)
+		}
+	}
+	write(t, file, strings.Repeat("x", 40_000))
+	if _, err := (certs.Client{}).Open(file); err == nil {
+		t.Error("a password of 40,000 bytes was accepted")
+	}
+}

@@ -1,0 +1,121 @@
+// Package certstest makes certificates for tests.
+package certstest
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"math/big"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"cistern/gossip/base/atomicfile"
+)
+
+// Authority is a certificate authority. It writes certificates and keys to Dir.
+type Authority struct {
+	Dir  string
+	File string // its own certificate
+	Pool *x509.CertPool
+
+	t    testing.TB
+	pair tls.Certificate
+}
+
+// New returns a new authority with that common name.
+func New(t testing.TB, name string) *Authority {
+	t.Helper()
+	a := &Authority{Dir: t.TempDir(), Pool: x509.NewCertPool(), t: t}
+	var key string
+	a.File, key = a.Issue(name, makeCA)
+	a.pair = Load(t, a.File, key)
+	a.Pool.AddCert(a.pair.Leaf)
+	return a
+}
+
+// Intermediate returns a new authority that a has signed. It has the Pool of a.
+func (a *Authority) Intermediate(name string) *Authority {
+	a.t.Helper()
+	file, key := a.Issue(name, makeCA)
+	return &Authority{Dir: a.t.TempDir(), File: file, Pool: a.Pool, t: a.t, pair: Load(a.t, file, key)}
+}
+
+func makeCA(c *x509.Certificate) {
+	c.IsCA, c.BasicConstraintsValid, c.KeyUsage = true, true, x509.KeyUsageCertSign|x509.KeyUsageCRLSign
+}
+
+// Issue writes a certificate for localhost and its key. Existing files of that name are replaced.
+// The certificate is valid for a year; change can set other fields.
+func (a *Authority) Issue(name string, change ...func(*x509.Certificate)) (certFile, keyFile string) {
+	a.t.Helper()
+	serial, serialErr := rand.Int(rand.Reader, big.NewInt(1<<62))
+	c := &x509.Certificate{
+		SerialNumber: serial, Subject: pkix.Name{CommonName: name},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(1, 0, 0),
+		DNSNames: []string{"localhost"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}
+	for _, f := range change {
+		f(c)
+	}
+	key, keyErr := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err := errors.Join(serialErr, keyErr); err != nil {
+		a.t.Fatal(err)
+	}
+	signer, signerKey := c, any(key)
+	if a.pair.Leaf != nil {
+		signer, signerKey = a.pair.Leaf, a.pair.PrivateKey
+	}
+	cert, certErr := x509.CreateCertificate(rand.Reader, c, signer, &key.PublicKey, signerKey)
+	private, privateErr := x509.MarshalPKCS8PrivateKey(key)
+	certFile, keyFile = filepath.Join(a.Dir, name+".pem"), filepath.Join(a.Dir, name+".key")
+	if err := errors.Join(certErr, privateErr,
+		os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o600),
+		os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), 0o600)); err != nil {
+		a.t.Fatal(err)
+	}
+	return certFile, keyFile
+}
+
+// Revoke writes the authority's revocation list with these certificates, and returns its file. The list is out of date.
+func (a *Authority) Revoke(all ...tls.Certificate) (crlFile string) {
+	a.t.Helper()
+	return a.RevokeUntil(time.Unix(1, 0), all...)
+}
+
+// RevokeUntil is Revoke with the time of the list's next update.
+func (a *Authority) RevokeUntil(nextUpdate time.Time, all ...tls.Certificate) (crlFile string) {
+	a.t.Helper()
+	list := &x509.RevocationList{Number: big.NewInt(1), NextUpdate: nextUpdate}
+	for _, c := range all {
+		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: c.Leaf.SerialNumber, RevocationTime: time.Now()})
+	}
+	der, err := x509.CreateRevocationList(rand.Reader, list, a.pair.Leaf, a.pair.PrivateKey.(crypto.Signer))
+	crlFile = filepath.Join(a.Dir, "crl.pem")
+	if err == nil {
+		err = atomicfile.WriteBytes(crlFile, pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der}))
+	}
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	return crlFile
+}
+
+// Load reads a certificate and its key.
+func Load(t testing.TB, certFile, keyFile string) tls.Certificate {
+	t.Helper()
+	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return pair
+}

@@ -1,0 +1,158 @@
+package certs
+
+import (
+	"bytes"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"cistern/gossip/base/textfile"
+)
+
+// ErrRevoked is the error for a client certificate that is in crl_file, or whose authority is.
+var ErrRevoked = errors.New("it is revoked (crl_file)")
+
+// ErrNoRevocationList is the error for a client certificate whose issuer has no list in crl_file. It may be revoked, for all
+// that the gateway knows. OpenSSL, and so Mosquitto, rejects it too.
+var ErrNoRevocationList = errors.New("crl_file has no list of its issuer: add one, even if it is empty")
+
+// revocations has the revoked certificates, and an entry without a serial number for each issuer that has a list.
+type revocations map[revocation]bool
+
+type revocation struct{ issuer, serial string }
+
+func (r revocations) has(c *x509.Certificate) bool {
+	return len(r) > 0 && r[revocation{c.Issuer.String(), c.SerialNumber.String()}]
+}
+
+// readRevocations reads a file of revocation lists in PEM. One of authorities must have signed each list. The dates of a
+// list are ignored: the clock may be wrong, and an old list is no reason to refuse all devices.
+func readRevocations(file string, authorities []*x509.Certificate) (revocations, error) {
+	text, err := textfile.Read(file, fileBytesMax)
+	if err != nil {
+		return nil, fmt.Errorf("crl_file: %w", err)
+	}
+	all, _, err := parseRevocations(file, text, authorities)
+	if err != nil {
+		return nil, fmt.Errorf("crl_file: %w", err)
+	}
+	return all, nil
+}
+
+// CheckRevocations returns an error if a listener with these authorities could not use the text of a file as its CRLFile.
+// expiry is when the first of its lists is due to be replaced, or zero.
+func CheckRevocations(file string, text []byte, authorities []*x509.Certificate) (expiry time.Time, err error) {
+	_, expiry, err = parseRevocations(file, text, authorities)
+	return expiry, err
+}
+
+func parseRevocations(file string, text []byte, authorities []*x509.Certificate) (all revocations, expiry time.Time, err error) {
+	lists := pemBlocks(text, "X509 CRL")
+	if len(lists) == 0 {
+		return nil, expiry, fmt.Errorf("%s has no PEM revocation list; `openssl crl -inform DER -in FILE` converts one from DER", file)
+	}
+	// pem.Decode skips a damaged block, whose certificates would be valid again.
+	if begun := max(bytes.Count(text, []byte("-BEGIN X509 CRL")), bytes.Count(text, []byte("-END X509 CRL"))); begun != len(lists) {
+		return nil, expiry, fmt.Errorf("%s: only %d of its %d revocation lists can be read: replace the damaged ones", file, len(lists), begun)
+	}
+	all = revocations{}
+	for _, der := range lists {
+		next, err := all.add(der, authorities)
+		if err != nil {
+			return nil, expiry, fmt.Errorf("%s: %w", file, err)
+		}
+		if expiry.IsZero() || !next.IsZero() && next.Before(expiry) {
+			expiry = next
+		}
+	}
+	return all, expiry, nil
+}
+
+// add adds the certificates of one list, and returns the time of its next update.
+func (r revocations) add(der []byte, authorities []*x509.Certificate) (nextUpdate time.Time, err error) {
+	//lint:ignore SA1019 ParseRevocationList refuses version 1, which `openssl ca -gencrl` writes by default
+	list, err := x509.ParseDERCRL(der)
+	if err != nil {
+		return nextUpdate, err
+	}
+	i := slices.IndexFunc(authorities, func(a *x509.Certificate) bool {
+		//lint:ignore SA1019 as above
+		return a.CheckCRLSignature(list) == nil
+	})
+	if i < 0 {
+		return nextUpdate, fmt.Errorf("the list of %q is not signed by an authority in ca_file: add that authority's certificate there", list.TBSCertList.Issuer)
+	}
+	issuer := authorities[i].Subject.String()
+	r[revocation{issuer: issuer}] = true
+	for _, c := range list.TBSCertList.RevokedCertificates {
+		r[revocation{issuer, c.SerialNumber.String()}] = true
+	}
+	return list.TBSCertList.NextUpdate, nil
+}
+
+// pemBlocks returns the content of the PEM blocks of one type.
+func pemBlocks(text []byte, kind string) (all [][]byte) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type == kind {
+			all = append(all, block.Bytes)
+		}
+	}
+	return all
+}
+
+// trust decides which client certificates are accepted. It never changes.
+type trust struct {
+	roots   *x509.CertPool // the authorities that are not revoked
+	revoked revocations
+}
+
+// readTrust reads ca_file and crl_file.
+func (s *Server) readTrust() (t trust, err error) {
+	authorities, err := readCAs(s.CAFile)
+	if err == nil && s.CRLFile != "" {
+		t.revoked, err = readRevocations(s.CRLFile, authorities)
+	}
+	t.roots = poolOf(slices.DeleteFunc(authorities, t.revoked.has))
+	return t, err
+}
+
+// Peer is the certificate of an open connection. It is not safe for concurrent use.
+type Peer struct {
+	Chain []*x509.Certificate // set it after the handshake; empty without a certificate
+
+	keeper *Keeper
+	roots  *x509.CertPool // against which Chain was verified, or older ones
+}
+
+// NewPeer returns the Peer for a new connection. Call it before the handshake.
+func (k *Keeper) NewPeer() Peer { return Peer{keeper: k, roots: k.currentTrust().roots} }
+
+// Check returns a *ClientError if the certificate was revoked since the handshake, or its authority was removed. It checks
+// signatures only after a change of the authorities.
+func (p *Peer) Check() error {
+	if len(p.Chain) == 0 {
+		return nil
+	}
+	t := p.keeper.currentTrust()
+	if t.roots == p.roots {
+		return t.checkRevoked(p.Chain)
+	}
+	err := t.verify(p.Chain)
+	if err == nil {
+		p.roots = t.roots
+	}
+	return err
+}
+
+func (t trust) checkRevoked(chain []*x509.Certificate) error {
+	if slices.ContainsFunc(chain, t.revoked.has) {
+		return &ClientError{chain[0], ErrRevoked}
+	}
+	if t.revoked != nil && !t.revoked[revocation{issuer: chain[0].Issuer.String()}] {
+		return &ClientError{chain[0], ErrNoRevocationList}
+	}
+	return nil
+}

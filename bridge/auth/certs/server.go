@@ -1,0 +1,282 @@
+package certs
+
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"time"
+
+	"cistern/gossip/base/textfile"
+)
+
+// Server is the TLS configuration for connections that the gateway accepts. The tags are the keys
+// in the configuration file.
+type Server struct {
+	CertFile string `toml:"cert_file"` // PEM, followed by the certificates of its authorities; "" for no encryption
+	KeyFile  string `toml:"key_file"`  // PEM
+	CAFile   string `toml:"ca_file"`   // PEM, the authorities of client certificates; "" if clients need none
+	CRLFile  string `toml:"crl_file"`  // PEM, their lists of revoked certificates; "" for none
+
+	// ChainFile has CA certificates in PEM. If CertFile has only one certificate, those that have issued it are sent with it.
+	ChainFile string `toml:"chain_file"`
+
+	Versions     []string `toml:"tls_versions"`  // "1.2" and "1.3"; empty for both
+	CipherSuites []string `toml:"cipher_suites"` // of TLS 1.2, see Suites; empty for DefaultSuites
+
+	ClientCertificate string `toml:"client_certificate"` // Required or Optional, if there is a CAFile
+	CertificateUser   string `toml:"certificate_user"`   // the certificate field with the user name, such as CommonName
+}
+
+// Values of client_certificate in [[mqtt.listener]] and [kafka].
+const (
+	Required = "required"
+	Optional = "optional"
+)
+
+// Values of certificate_user in [[mqtt.listener]] and [kafka].
+const (
+	CommonName = "common_name"
+	DNSName    = "dns"
+	Email      = "email"
+	URI        = "uri"
+	Subject    = "subject" // the whole distinguished name, see subjectName
+	NoUser     = "none"    // the client logs in with a password, too
+)
+
+const fileBytesMax = 1 << 20
+
+// NeedsCertificate reports whether every client needs a certificate with its user name.
+func (s Server) NeedsCertificate() bool {
+	return s.CAFile != "" && s.ClientCertificate != Optional && s.CertificateUser != NoUser
+}
+
+// User returns the user name in a client's certificate. It returns "" if there is no certificate,
+// or if CertificateUser is NoUser.
+func (s *Server) User(c *tls.ConnectionState) (string, error) {
+	if len(c.PeerCertificates) == 0 || s.CertificateUser == NoUser {
+		return "", nil
+	}
+	cert := c.PeerCertificates[0]
+	names := commonNames(cert)
+	switch s.CertificateUser {
+	case Subject:
+		names = []string{subjectName(cert)}
+	case DNSName:
+		names = cert.DNSNames
+	case Email:
+		names = cert.EmailAddresses
+	case URI:
+		names = nil
+		for _, u := range cert.URIs {
+			names = append(names, u.String())
+		}
+	}
+	if len(names) == 0 || names[0] == "" {
+		return "", fmt.Errorf("its certificate (%s) has no user name: certificate_user = %q", cert.Subject, s.CertificateUser)
+	}
+	return names[0], nil
+}
+
+// Keeper has the current certificate of a listener. It reads the files again when they have
+// changed. If the new ones have errors, the former certificate stays in force.
+type Keeper struct {
+	files Server
+	value *textfile.Value[loaded]
+}
+
+// loaded is the content of a listener's files.
+type loaded struct {
+	config *tls.Config // nil until the files have been read successfully
+	leaf   *x509.Certificate
+	trust  trust  // of config
+	loads  uint64 // successful readings of the files
+}
+
+// Open reads the files and returns a Keeper for them.
+func (s Server) Open() *Keeper {
+	k := &Keeper{files: s, value: textfile.NewValue(s.load, s.CertFile, s.KeyFile, s.CAFile, s.CRLFile, s.ChainFile)}
+	_, _ = k.value.Get() // Certificate returns the error
+	return k
+}
+
+// Config returns the listener's configuration. Each new connection gets the current certificate.
+func (k *Keeper) Config() *tls.Config {
+	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		l, err := k.value.Get()
+		if l.config == nil {
+			return nil, err
+		}
+		return l.config, nil
+	}}
+}
+
+// Certificate returns the certificate in use, or nil if no file could be loaded. The error is that of the
+// current files; the certificate may come from former ones.
+func (k *Keeper) Certificate() (*x509.Certificate, error) {
+	l, err := k.value.Get()
+	if err != nil && l.leaf != nil {
+		err = fmt.Errorf("%w; the certificate that was read before stays in force until the gateway is started again", err)
+	}
+	return l.leaf, err
+}
+
+// Revision returns a number that increases when the result of Peer.Check may have changed.
+func (k *Keeper) Revision() uint64 {
+	l, _ := k.value.Get()
+	return l.loads
+}
+
+func (k *Keeper) currentTrust() trust {
+	l, _ := k.value.Get()
+	return l.trust
+}
+
+// User calls Server.User.
+func (k *Keeper) User(c *tls.ConnectionState) (string, error) { return k.files.User(c) }
+
+// load reads the files. former is their last content without errors.
+func (s Server) load(former loaded) (loaded, error) {
+	pair, err := readPair(s.CertFile, s.KeyFile)
+	if err != nil {
+		return loaded{}, err
+	}
+	if err := s.addChain(&pair); err != nil {
+		return loaded{}, err
+	}
+	c := &tls.Config{Certificates: []tls.Certificate{pair}}
+	if err := s.setProtocol(c); err != nil {
+		return loaded{}, err
+	}
+	l := loaded{config: c, leaf: pair.Leaf, loads: former.loads + 1}
+	if s.CAFile == "" {
+		return l, nil
+	}
+	if l.trust, err = s.readTrust(); err != nil {
+		return loaded{}, err
+	}
+	if l.trust.roots.Equal(former.trust.roots) {
+		l.trust.roots = former.trust.roots // Peer.Check compares the pointers
+	}
+	c.ClientCAs, c.ClientAuth = l.trust.roots, tls.RequireAnyClientCert // verify checks it
+	if s.ClientCertificate == Optional {
+		c.ClientAuth = tls.RequestClientCert
+	}
+	// Unlike VerifyPeerCertificate, VerifyConnection is also called when a TLS session is resumed.
+	c.VerifyConnection = func(state tls.ConnectionState) error { return l.trust.verify(state.PeerCertificates) }
+	return l, nil
+}
+
+// addChain adds the issuers in ChainFile to a certificate that came without them.
+func (s *Server) addChain(pair *tls.Certificate) error {
+	if s.ChainFile == "" {
+		return nil
+	}
+	candidates, err := readCertificates("chain_file", s.ChainFile)
+	if err != nil || len(pair.Certificate) > 1 {
+		return err
+	}
+	for _, c := range Intermediates(pair.Leaf, candidates) {
+		pair.Certificate = append(pair.Certificate, c.Raw)
+	}
+	return nil
+}
+
+// Intermediates returns the certificates among candidates that lead from leaf towards a root, in the order of a TLS handshake.
+// It leaves out a self-signed root, which a client has to know anyway.
+func Intermediates(leaf *x509.Certificate, candidates []*x509.Certificate) (chain []*x509.Certificate) {
+	for issuer := Issuer(leaf, candidates); issuer != nil && !IsRoot(issuer); issuer = Issuer(issuer, candidates) {
+		if slices.Contains(chain, issuer) { // two CAs have signed each other
+			break
+		}
+		chain = append(chain, issuer)
+	}
+	return chain
+}
+
+// Issuer returns the certificate among candidates that has issued c, or nil. Of several, it returns the one that expires last.
+// Like OpenSSL, it compares names and key ids, and leaves signatures to whoever verifies the chain.
+func Issuer(c *x509.Certificate, candidates []*x509.Certificate) (found *x509.Certificate) {
+	for _, candidate := range candidates {
+		if hasIssued(candidate, c) && (found == nil || candidate.NotAfter.After(found.NotAfter)) {
+			found = candidate
+		}
+	}
+	return found
+}
+
+// IsRoot reports whether a certificate is its own issuer.
+func IsRoot(c *x509.Certificate) bool { return hasIssued(c, c) }
+
+func hasIssued(issuer, c *x509.Certificate) bool {
+	if issuer.Subject.String() != c.Issuer.String() {
+		return false
+	}
+	hasKeyIDs := len(issuer.SubjectKeyId) > 0 && len(c.AuthorityKeyId) > 0
+	return !hasKeyIDs || bytes.Equal(issuer.SubjectKeyId, c.AuthorityKeyId)
+}
+
+// ParseCertificates returns the certificates in a PEM text. It skips those that it can't parse.
+func ParseCertificates(text []byte) (all []*x509.Certificate) {
+	for _, der := range pemBlocks(text, "CERTIFICATE") {
+		if c, err := x509.ParseCertificate(der); err == nil {
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+func readCAs(file string) ([]*x509.Certificate, error) { return readCertificates("ca_file", file) }
+
+// readCertificates reads the file that an option names.
+func readCertificates(option, file string) ([]*x509.Certificate, error) {
+	text, err := textfile.Read(file, fileBytesMax)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", option, err)
+	}
+	all := ParseCertificates(text)
+	if len(all) == 0 {
+		return nil, fmt.Errorf("%s: %s has no PEM certificate", option, file)
+	}
+	return all, nil
+}
+
+func poolOf(all []*x509.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, c := range all {
+		pool.AddCert(c)
+	}
+	return pool
+}
+
+// ClientError is the error for a refused client certificate.
+type ClientError struct {
+	Certificate *x509.Certificate
+	Err         error
+}
+
+func (e *ClientError) Error() string { return e.Err.Error() }
+func (e *ClientError) Unwrap() error { return e.Err }
+
+// verify checks a client's certificate, if there is one. It accepts certificates that are not valid
+// yet, since the clock of a gateway without a time service may show 1970.
+func (t trust) verify(chain []*x509.Certificate) error {
+	if len(chain) == 0 {
+		return nil
+	}
+	o := x509.VerifyOptions{Roots: t.roots, Intermediates: x509.NewCertPool(), CurrentTime: time.Now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	if begin := chain[0].NotBefore; o.CurrentTime.Before(begin) {
+		o.CurrentTime = begin
+	}
+	for _, c := range chain[1:] {
+		o.Intermediates.AddCert(c)
+	}
+	if _, err := chain[0].Verify(o); err != nil {
+		return &ClientError{chain[0], err}
+	}
+	if err := checkFitness(chain[0]); err != nil {
+		return &ClientError{chain[0], err}
+	}
+	return t.checkRevoked(chain)
+}

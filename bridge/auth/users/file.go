@@ -1,0 +1,262 @@
+package users
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"cistern/gossip/base/sys"
+
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/textfile"
+)
+
+// Limits of a password file.
+const (
+	usersMax     = 10_000
+	nameBytesMax = 256
+	passwordMin  = 1
+	passwordMax  = 1024
+)
+
+// MaxFileBytes is the largest size of a password file.
+const MaxFileBytes = 8 << 20
+
+// File is the content of a password file.
+type File struct {
+	path     string
+	users    map[string]hash
+	removed  map[string]bool // names; see Removed
+	badLines []line
+}
+
+// line is a line with an error. Edit keeps its text, unless it changes or removes the user.
+type line struct {
+	user, text string // text is "" if the only error is an earlier line of the same user
+	err        error
+}
+
+// Open reads a password file. If it does not exist, the result has no users. Wrong lines are
+// ignored; see Problem.
+func Open(path string) (*File, error) {
+	text, err := textfile.Read(path, MaxFileBytes)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return Parse(path, text), nil
+}
+
+// Parse is Open for the text of a file. path is used in errors.
+func Parse(path string, text []byte) *File {
+	f := &File{path: path, users: map[string]hash{}, removed: map[string]bool{}}
+	n := 0
+	for text := range strings.Lines(string(text)) {
+		n++
+		text = strings.TrimSpace(text)
+		if name, ok := strings.CutPrefix(text, removedPrefix); ok && ValidateName(name) == nil {
+			f.removed[name] = true
+		}
+		if text == "" || text[0] == '#' {
+			continue
+		}
+		if l := f.add(text); l.err != nil {
+			l.err = fmt.Errorf("%s:%d: %w", f.path, n, l.err)
+			f.badLines = append(f.badLines, l)
+		}
+	}
+	return f
+}
+
+// add adds the user of a line to f. If there are several lines of one user, the last one counts, as in
+// Mosquitto 2.0: people append a line to change a password.
+func (f *File) add(text string) (l line) {
+	l.text = text
+	name, rest, found := strings.Cut(text, ":")
+	name = strings.TrimSpace(name)
+	if !found {
+		l.err = errors.New("expected name:hash")
+		return l
+	}
+	if l.err = ValidateName(name); l.err != nil {
+		return l
+	}
+	l.user = name
+	text, _, _ = strings.Cut(rest, ":") // Mosquitto ignores further fields, too
+	if strings.HasPrefix(rest[len(text):], scramPrefix) {
+		text = rest
+	}
+	h, err := parseHash(strings.TrimSpace(text))
+	if err != nil {
+		l.err = fmt.Errorf("the password of %q %w", name, err)
+		return l
+	}
+	if _, twice := f.users[name]; twice {
+		l.text, l.err = "", fmt.Errorf("%q has several lines; the last one counts", name)
+	} else if len(f.users) >= usersMax {
+		l.err = fmt.Errorf("%q is one user too many; at most %d are allowed", name, usersMax)
+		return l
+	}
+	f.users[name] = h
+	return l
+}
+
+// Problem returns an error that names the first wrong line, and the number of wrong lines. It is
+// nil if there are none.
+func (f *File) Problem() error {
+	switch n := len(f.badLines); n {
+	case 0:
+		return nil
+	case 1:
+		return f.badLines[0].err
+	default:
+		return fmt.Errorf("%w; %d lines are wrong", f.badLines[0].err, n)
+	}
+}
+
+// Names returns all users, sorted.
+func (f *File) Names() []string {
+	names := slices.AppendSeq(make([]string, 0, len(f.users)), maps.Keys(f.users))
+	slices.Sort(names)
+	return names
+}
+
+// Get returns the hash of a user's password, Removed, or "" for an unknown name.
+func (f *File) Get(name string) (hash string) {
+	if h, ok := f.users[name]; ok {
+		return h.text
+	}
+	if f.removed[name] {
+		return Removed
+	}
+	return ""
+}
+
+// Hashes returns the result of Get for each user, including removed ones.
+func (f *File) Hashes() map[string]string {
+	all := make(map[string]string, len(f.users))
+	for name := range f.removed {
+		all[name] = Removed
+	}
+	for name, h := range f.users {
+		all[name] = h.text
+	}
+	return all
+}
+
+// Set adds a user, or changes its password.
+func (f *File) Set(name, password string) error {
+	text, err := Hash(password, false)
+	if err != nil {
+		return err
+	}
+	return f.SetHash(name, text)
+}
+
+// SetHash is like Set, but takes the hash of the password, or Removed.
+func (f *File) SetHash(name, text string) error {
+	if err := ValidateName(name); err != nil {
+		return err
+	}
+	if text == Removed {
+		delete(f.users, name)
+		f.removed[name] = true
+		return nil
+	}
+	if _, known := f.users[name]; !known && len(f.users) >= usersMax {
+		return fmt.Errorf("%s has %d users; more are not allowed", f.path, len(f.users))
+	}
+	h, err := parseHash(text)
+	if err != nil {
+		return err
+	}
+	f.users[name] = h
+	f.forget(name)
+	return nil
+}
+
+// forget deletes the ignored lines of a user.
+func (f *File) forget(name string) (found bool) {
+	n := len(f.badLines)
+	f.badLines = slices.DeleteFunc(f.badLines, func(l line) bool { return l.user == name })
+	return len(f.badLines) < n
+}
+
+// Removed stands for the hash of a removed user. The name is kept, since a certificate with that name has to be refused,
+// while certificates with unknown names are accepted.
+const Removed = "removed"
+
+// removedPrefix begins the line of a removed user in a file. Mosquitto takes it for a comment.
+const removedPrefix = "#" + Removed + ":"
+
+// ErrNoUser is returned by Remove for an unknown user.
+var ErrNoUser = errors.New("no such user")
+
+// Remove deletes a user.
+func (f *File) Remove(name string) error {
+	if _, known := f.users[name]; !f.forget(name) && !known {
+		return fmt.Errorf("%w: %q in %s", ErrNoUser, name, f.path)
+	}
+	return f.SetHash(name, Removed)
+}
+
+// ValidateName returns an error if name is not allowed in a password file.
+func ValidateName(name string) error {
+	switch {
+	case name == "" || len(name) > nameBytesMax:
+		return fmt.Errorf("a user name needs 1 to %d bytes", nameBytesMax)
+	case !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool {
+		return r == ':' || unicode.IsControl(r)
+	}) || name[0] == '#' || strings.TrimSpace(name) != name:
+		return fmt.Errorf("the user name %q: no control characters or : are allowed, no # at the start, and no space at either end", name)
+	}
+	return nil
+}
+
+// Edit calls change with the content of a password file, and replaces the file by the result. It
+// creates the file if there is none. A lock on the folder keeps two concurrent edits from
+// overwriting each other.
+func Edit(path string, change func(*File) error) error {
+	folder, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	defer folder.Close()
+	if err := sys.Lock(folder); err != nil {
+		return fmt.Errorf("locking %s: %w", folder.Name(), err)
+	}
+	f, err := Open(path)
+	if err != nil {
+		return err
+	}
+	if err := change(f); err != nil {
+		return err
+	}
+	return atomicfile.WriteBytes(path, f.Text())
+}
+
+// Text returns the content of the file, sorted by name.
+func (f *File) Text() []byte {
+	var text bytes.Buffer
+	for _, name := range f.Names() {
+		fmt.Fprintf(&text, "%s:%s\n", name, f.users[name].text)
+	}
+	for _, name := range slices.Sorted(maps.Keys(f.removed)) {
+		if f.Get(name) == Removed {
+			fmt.Fprintln(&text, removedPrefix+name)
+		}
+	}
+	for _, l := range f.badLines {
+		if l.text != "" {
+			fmt.Fprintln(&text, l.text)
+		}
+	}
+	return text.Bytes()
+}

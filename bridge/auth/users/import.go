@@ -1,0 +1,306 @@
+package users
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
+	"cistern/segstore"
+	"cistern/segstore/table"
+)
+
+// importedPrefix begins the value of a row that comes from a password file.
+const importedPrefix = "file:"
+
+func isImported(row []byte) bool { return bytes.HasPrefix(row, []byte(importedPrefix)) }
+
+// Files in the data directory.
+const (
+	importedFile = "users-imported.json" // a snapshot
+	carriedFile  = "users-carried.json"  // rows by name; see Carry
+)
+
+const (
+	// importInterval is the time between two looks at the password file. A file that has lost users must also stay the same for this
+	// long: an editor may have written only half of it.
+	importInterval = time.Second
+	importTimeout  = 30 * time.Second
+	// conflictTime is how long Problem reports a change of the file that had no effect.
+	conflictTime = time.Hour
+)
+
+// snapshot is the content of the password file at its last import.
+type snapshot struct {
+	SiteID string            `json:"site_id"` // whose table has it
+	Hashes map[string]string `json:"hashes"`  // by name; Removed for the users that the file has had before
+}
+
+// inputs are the users that a Store has from other places than its table. Store.mu guards them, and their maps never change.
+type inputs struct {
+	carried  map[string]string // hashes from carriedFile that are not in the table yet
+	imported *snapshot         // nil before the first import
+
+	read     *File             // the last content of the password file
+	readAt   time.Time         // since when it has that content
+	hashes   map[string]string // of the last content that was accepted
+	accepted *File             // that content
+
+	conflicts   []string // users whose lines have changed without effect
+	conflictsAt time.Time
+}
+
+// Carry saves the users of a standalone gateway whose logs are about to be orphaned, because it joins a site. The Store then adds
+// those that the site does not have.
+func Carry(store *segstore.Store, data string) error {
+	path, rows := filepath.Join(data, carriedFile), map[string]string{}
+	_ = readJSON(path, &rows) // it exists only if an earlier start was interrupted
+	for name, row := range table.New(table.Config{Name: Table, Store: store, BytesMax: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
+		rows[name] = string(row)
+	}
+	if len(rows) == 0 {
+		return nil
+	}
+	return writeJSON(path, rows)
+}
+
+func readJSON(path string, v any) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, v)
+}
+
+func writeJSON(path string, v any) error {
+	return atomicfile.Write(path, func(f *os.File) error { return json.NewEncoder(f).Encode(v) })
+}
+
+func (s *Store) openInputs() (err error) {
+	if s.config.PasswordFile != "" {
+		if s.file, err = Watch(s.config.PasswordFile); err != nil {
+			return err
+		}
+	}
+	var rows map[string]string
+	for name, into := range map[string]any{importedFile: &s.imported, carriedFile: &rows} {
+		if err := readJSON(s.path(name), into); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			s.config.Logger.Error("a list of users can't be read; check the users with `cistern user`", incident.StateLost.Attr(), "file", s.path(name), "error", err)
+		}
+	}
+	s.refresh()
+	s.carried = map[string]string{}
+	for name, row := range rows {
+		hash, wasImported := strings.CutPrefix(row, importedPrefix)
+		if !wasImported || s.hashes[name] == "" { // otherwise it is imported again
+			s.carried[name] = hash
+		}
+	}
+	return nil
+}
+
+// refresh takes a new content of the password file. mu is held.
+func (s *Store) refresh() {
+	if s.file == nil {
+		return
+	}
+	f, _ := s.file.current() // Problem reports the error
+	if f != s.read {
+		if s.read == nil || !maps.EqualFunc(f.users, s.read.users, func(a, b hash) bool { return a.text == b.text }) {
+			s.readAt = time.Now()
+		}
+		s.read = f
+	}
+	if f == s.accepted {
+		return
+	}
+	if s.accepted != nil && time.Since(s.readAt) < importInterval && hasLostUsers(s.accepted, f) {
+		return
+	}
+	hashes := f.Hashes()
+	for _, earlier := range []map[string]string{s.lastImport(), s.hashes} {
+		for name := range earlier {
+			hashes[name] = cmp.Or(hashes[name], Removed)
+		}
+	}
+	s.accepted, s.hashes = f, hashes
+	s.revision.Add(1)
+}
+
+func hasLostUsers(before, after *File) bool {
+	for name := range before.users {
+		if after.Get(name) == "" {
+			return true
+		}
+	}
+	return false
+}
+
+// lastImport returns the hashes that this gateway has imported into the table of its present site, or nil. mu is held.
+func (s *Store) lastImport() map[string]string {
+	if s.imported == nil || s.imported.SiteID != s.config.SiteID() {
+		return nil
+	}
+	return s.imported.Hashes
+}
+
+// lines returns the hashes in the password file by name. Without a file, it returns those of the last one. mu is held.
+func (s *Store) lines() map[string]string {
+	if s.file == nil {
+		return s.lastImport()
+	}
+	return s.hashes
+}
+
+// nextRow returns the value that this gateway has yet to write for a user, or "". row is the present one. mu is held.
+//
+// The first import only adds users: the file of a new gateway may be older than the table.
+func (s *Store) nextRow(name string, row []byte) string {
+	if len(row) == 0 && s.carried[name] != "" {
+		return s.carried[name]
+	}
+	line, last := s.lines()[name], s.lastImport()
+	hasChanged := last != nil && line != last[name]
+	mayWrite := len(row) == 0 || hasChanged && isImported(row)
+	if line == "" || !mayWrite {
+		return ""
+	}
+	return importedPrefix + line
+}
+
+// Run imports the password file whenever it changes, and counts the changes of the table, until ctx ends. Call it when the gateway
+// knows its site.
+func (s *Store) Run(ctx context.Context) error {
+	var counting sync.WaitGroup
+	defer counting.Wait()
+	counting.Go(func() {
+		for range s.table.Changes(ctx) {
+			s.revision.Add(1)
+		}
+	})
+	var done *File // the content that was imported last
+	for isFailing := false; ; {
+		s.mu.Lock()
+		s.refresh()
+		content, hasCarried := s.accepted, len(s.carried) > 0
+		s.mu.Unlock()
+		if content != done || hasCarried {
+			err := s.importInputs(ctx)
+			if err == nil {
+				done = content
+			} else if !isFailing && ctx.Err() == nil {
+				s.config.Logger.Warn("some users of this gateway are not in the user store yet; until then they can only log in here", "error", err)
+			}
+			isFailing = err != nil
+		} else if s.file == nil {
+			<-ctx.Done()
+		}
+		if retry.Sleep(ctx, retry.UntilNext(importInterval)) != nil {
+			return nil
+		}
+	}
+}
+
+// importInputs writes the results of nextRow to the table.
+func (s *Store) importInputs(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, importTimeout)
+	defer cancel()
+	if err := s.table.AwaitCaughtUp(ctx); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	next, last := &snapshot{s.config.SiteID(), s.lines()}, s.lastImport()
+	rows, conflicts := s.plan()
+	s.mu.Unlock()
+
+	if len(rows) > 0 {
+		if err := s.putRows(ctx, rows); err != nil {
+			return err
+		}
+		s.report(rows)
+	}
+	if s.file != nil && (last == nil || !maps.Equal(last, next.Hashes)) {
+		if err := writeJSON(s.path(importedFile), next); err != nil {
+			return err
+		}
+	}
+	if err := os.Remove(s.path(carriedFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.carried = nil
+	if s.file != nil {
+		s.imported = next
+	}
+	if len(conflicts) > 0 {
+		s.conflicts, s.conflictsAt = conflicts, time.Now()
+	}
+	return nil
+}
+
+// plan returns the rows to write, and the users whose lines have changed although the file does not control them. mu is held.
+func (s *Store) plan() (rows []table.Change, conflicts []string) {
+	lines, last := s.lines(), s.lastImport()
+	names := slices.Concat(slices.Collect(maps.Keys(lines)), slices.Collect(maps.Keys(s.carried)))
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		row, _ := s.table.Get(name)
+		switch next := s.nextRow(name, row); {
+		case next == "" && last != nil && lines[name] != last[name]:
+			conflicts = append(conflicts, name)
+		case next != "" && next != string(row):
+			rows = append(rows, table.Change{Key: name, Value: []byte(next)})
+		}
+	}
+	return rows, conflicts
+}
+
+func (s *Store) report(rows []table.Change) {
+	var set, removed []string
+	for _, r := range rows {
+		if strings.TrimPrefix(string(r.Value), importedPrefix) == Removed {
+			removed = append(removed, r.Key)
+		} else {
+			set = append(set, r.Key)
+		}
+	}
+	s.config.Logger.Info("users were imported", "set", len(set), "removed", len(removed))
+	s.config.OnImport(set, removed)
+}
+
+// Problem implements Directory. It reports errors in the password file, and recent changes of it that had no effect.
+func (s *Store) Problem() error {
+	if s.file == nil {
+		return nil
+	}
+	if err := s.file.Problem(); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.conflictsAt) > conflictTime {
+		return nil
+	}
+	for _, name := range s.conflicts {
+		if row, _ := s.table.Get(name); s.resolve(name, row) != s.hashes[name] {
+			return fmt.Errorf("%s: the change for the user %q has no effect, because `cistern user` has changed or removed this user before: repeat the change with that command",
+				s.config.PasswordFile, name)
+		}
+	}
+	return nil
+}

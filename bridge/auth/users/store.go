@@ -1,0 +1,314 @@
+package users
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"cistern/bridge/auth/operator"
+	"cistern/segstore/table"
+)
+
+// Table is the name of the table with the users.
+const Table = "users"
+
+// tableBytes is the size of the table. It is enough for 12,000 signed users with keys for SCRAM.
+const tableBytes = 6 << 20
+
+// unsignedFile is in the data directory of a gateway with operators. It has the users that the gateway knew before it had them.
+// These stay valid, so that devices are not locked out.
+const unsignedFile = "users-without-signature"
+
+// Config of a Store.
+type Config struct {
+	Data         string              // the data directory
+	PasswordFile string              // "" for none
+	Site         string              // the name of the site, which signatures cover
+	Operators    operator.PublicKeys // none if rows need no signature
+
+	SiteID        func() string // "" on a standalone gateway
+	CheckMajority func() error  // returns an error if the site can't store changes now
+
+	// OnImport is called with the names of users that were imported from PasswordFile, and of those that it has removed.
+	OnImport func(set, removed []string)
+	Logger   *slog.Logger
+}
+
+// Store has the users of a site or of a standalone gateway. It implements Directory, and allows concurrent calls.
+//
+// The value of a row is a hash, or Removed. It may be signed, in which case an empty hash stands for Removed: see operator.Row.
+// Or it may begin with importedPrefix.
+type Store struct {
+	config   Config
+	table    *table.Table
+	unsigned *File        // see unsignedFile; nil without operators
+	file     *WatchedFile // nil without a password file
+	revision atomic.Uint64
+
+	mu      sync.Mutex
+	checked map[string]checkedRow // by name
+	inputs
+}
+
+// checkedRow is the result of the check of a row's signature.
+type checkedRow struct {
+	value   []byte
+	isValid bool
+}
+
+// OpenStore opens the table of users with open, and reads the password file. The table has to run for the store to be up to date.
+// The error is fs.ErrNotExist if the password file is missing.
+func OpenStore(c Config, open func(table.Config) *table.Table) (*Store, error) {
+	s := &Store{config: c, checked: map[string]checkedRow{}}
+	s.table = open(table.Config{Name: Table, BytesMax: tableBytes, Choose: chooseRow(c.Operators, c.Site)})
+	_ = os.Remove(s.path("passwords")) // earlier versions have cached proofs of passwords there
+	if err := s.openInputs(); err != nil {
+		return nil, err
+	}
+	return s, s.openUnsigned()
+}
+
+func (s *Store) path(name string) string { return filepath.Join(s.config.Data, name) }
+
+// chooseRow returns the table.Config.Choose of the table.
+func chooseRow(operators operator.PublicKeys, site string) func(name string, old, new []byte) table.Choice {
+	chooseSigned := operators.Choose(Table, site)
+	return func(name string, old, new []byte) table.Choice {
+		if len(old) > 0 && !isImported(old) && isImported(new) {
+			return table.Keep
+		}
+		return chooseSigned(name, old, new)
+	}
+}
+
+// openUnsigned reads unsignedFile. It writes the file at the first start with operators, and adds the users that the gateway has
+// brought along.
+func (s *Store) openUnsigned() (err error) {
+	path := s.path(unsignedFile)
+	if len(s.config.Operators) == 0 {
+		if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		return nil
+	}
+	_, err = os.Stat(path)
+	if isFirst := errors.Is(err, fs.ErrNotExist); isFirst || len(s.carried) > 0 {
+		err := Edit(path, func(f *File) error {
+			for name, value := range s.table.Range("") {
+				if isFirst && operator.Revision(value) == 0 {
+					_ = f.SetHash(name, string(value)) // rejects imported and invalid rows, which don't belong here
+				}
+			}
+			for name, hash := range s.carried {
+				_ = f.SetHash(name, hash)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	s.unsigned, err = Open(path)
+	return err
+}
+
+// Get implements Directory. A change of the password file applies even before it is in the table, so devices can log in while
+// the site has no majority or the disk is full.
+func (s *Store) Get(name string) (hash string) {
+	row, _ := s.table.Get(name)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refresh()
+	return s.resolve(name, row)
+}
+
+// resolve returns the result of Get for a name and its row, which is empty if there is none. mu is held.
+func (s *Store) resolve(name string, row []byte) (hash string) {
+	if next := s.nextRow(name, row); next != "" {
+		return strings.TrimPrefix(next, importedPrefix)
+	}
+	switch {
+	case len(row) == 0:
+		return ""
+	case isImported(row) && len(s.config.Operators) > 0:
+		return s.lines()[name] // any gateway may have written the row
+	case isImported(row):
+		return string(row[len(importedPrefix):])
+	case s.isValid(name, row):
+		return hashOf(row)
+	}
+	return ""
+}
+
+// hashOf returns the hash in a row that is not imported, or Removed.
+func hashOf(row []byte) string { return cmp.Or(string(operator.Value(row)), Removed) }
+
+// isValid reports whether a row that is not imported has an operator's signature, or needs none. mu is held.
+func (s *Store) isValid(name string, row []byte) bool {
+	if len(s.config.Operators) == 0 {
+		return true
+	}
+	if c, ok := s.checked[name]; ok && bytes.Equal(c.value, row) {
+		return c.isValid
+	}
+	_, _, err := s.config.Operators.Open(s.place(name), row)
+	c := checkedRow{row, err == nil || s.unsigned.Get(name) == string(row)}
+	s.checked[name] = c
+	return c.isValid
+}
+
+func (s *Store) place(name string) operator.Row {
+	return operator.Row{Table: Table, Site: s.config.Site, Key: name}
+}
+
+// IsEmpty reports whether the store has never had a user.
+func (s *Store) IsEmpty() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !s.table.Exists() && len(s.hashes)+len(s.carried) == 0
+}
+
+// AwaitCaughtUp waits until a gateway that has just started has all changes that its site has made. The error is that of ctx.
+func (s *Store) AwaitCaughtUp(ctx context.Context) error { return s.table.AwaitCaughtUp(ctx) }
+
+// Revision returns a number that grows with each change of the users, while Run runs.
+func (s *Store) Revision() uint64 { return s.revision.Load() }
+
+// Change sets the password of a user, or removes the user.
+type Change struct {
+	Name string `json:"name"`
+	// Value is a hash in the format of a password file, or Removed. On a site with operators it has to be signed: see List.Change.
+	Value string `json:"value"`
+}
+
+// IsRemoval reports whether the change removes its user.
+func (c Change) IsRemoval() bool { return hashOf([]byte(c.Value)) == Removed }
+
+// Put makes changes, and returns when they are durable. If one of them is invalid, it makes none. It returns
+// operator.ErrSignature if a signature is missing, table.ErrFull, or the error of Config.CheckMajority. After an error of ctx, some
+// of the changes may still be made.
+func (s *Store) Put(ctx context.Context, changes ...Change) error {
+	rows := make([]table.Change, len(changes))
+	for i, c := range changes {
+		if err := s.validate(c); err != nil {
+			return err
+		}
+		rows[i] = table.Change{Key: c.Name, Value: []byte(c.Value)}
+	}
+	if err := s.config.CheckMajority(); err != nil {
+		return err
+	}
+	return s.putRows(ctx, rows)
+}
+
+func (s *Store) putRows(ctx context.Context, rows []table.Change) error {
+	s.table.PutAll(ctx, rows)
+	for _, r := range rows {
+		if r.Err != nil {
+			return fmt.Errorf("user %q: %w", r.Key, r.Err)
+		}
+	}
+	return nil
+}
+
+func (s *Store) validate(c Change) error {
+	value := []byte(c.Value)
+	if err := ValidateName(c.Name); err != nil {
+		return err
+	}
+	if len(value) == 0 || !c.IsRemoval() {
+		if err := Validate(c.Name, string(operator.Value(value))); err != nil {
+			return err
+		}
+	}
+	if len(s.config.Operators) == 0 {
+		return nil
+	}
+	row, _, err := s.config.Operators.Open(s.place(c.Name), value)
+	if err != nil {
+		return fmt.Errorf("user %q: %w; their public keys are in operators in [site]", c.Name, err)
+	}
+	old, _ := s.table.Get(c.Name)
+	if _, _, err := s.config.Operators.Open(s.place(c.Name), old); err == nil && row.Revision <= operator.Revision(old) {
+		return fmt.Errorf("user %q was changed meanwhile; try again", c.Name)
+	}
+	return nil
+}
+
+// List returns all users, including removed ones. Without withHashes, Entry.Hash and Entry.Row are empty.
+func (s *Store) List(withHashes bool) *List {
+	rows := maps.Collect(s.table.Range(""))
+	s.mu.Lock()
+	s.refresh()
+	names := slices.Concat(slices.Collect(maps.Keys(rows)), slices.Collect(maps.Keys(s.lines())), slices.Collect(maps.Keys(s.carried)))
+	s.mu.Unlock()
+	slices.Sort(names)
+	l := &List{Site: s.config.Site, NeedsSignature: len(s.config.Operators) > 0, Users: []Entry{}}
+	for _, name := range slices.Compact(names) {
+		e := s.entry(name, rows[name])
+		if !withHashes {
+			e.Hash, e.Row = "", ""
+		}
+		l.Users = append(l.Users, e)
+	}
+	return l
+}
+
+// entry holds mu for one user only: checking all signatures takes seconds on a small board, and logins would wait.
+func (s *Store) entry(name string, row []byte) Entry {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e := Entry{Name: name, Hash: s.resolve(name, row), Row: string(row)}
+	if e.IsIgnored = e.Hash == ""; e.IsIgnored {
+		e.Hash = hashOf(bytes.TrimPrefix(row, []byte(importedPrefix)))
+	} else {
+		e.Revision = operator.Revision(row)
+	}
+	e.IsRemoved = e.Hash == Removed
+	if line := s.lines()[name]; s.file != nil && line != "" {
+		e.FollowsFile = isImported(row) || len(row) == 0 && s.carried[name] == ""
+		e.IsInFile = line != Removed
+	}
+	return e
+}
+
+// maxChecks limits the signatures that one call of Unsigned checks. A small board needs milliseconds for each.
+const maxChecks = 50
+
+// Unsigned returns the names of users without an operator's signature: old ones, which are still valid at this gateway, and
+// ignored ones. It leaves out those that the gateway has in its password file. After the start it takes several calls to find all.
+func (s *Store) Unsigned() (old, ignored []string) {
+	if len(s.config.Operators) == 0 {
+		return nil, nil
+	}
+	checks := 0
+	for name, row := range s.table.Range("") {
+		s.mu.Lock()
+		isChecked := isImported(row) || bytes.Equal(s.checked[name].value, row)
+		s.mu.Unlock()
+		if !isChecked {
+			if checks++; checks > maxChecks {
+				continue
+			}
+		}
+		switch e := s.entry(name, row); {
+		case e.IsIgnored && e.IsRemoved: // it can't log in either way
+		case e.IsIgnored, isImported(row) && e.Row != importedPrefix+e.Hash:
+			ignored = append(ignored, name)
+		case e.Revision == 0 && !e.FollowsFile:
+			old = append(old, name)
+		}
+	}
+	return old, ignored
+}

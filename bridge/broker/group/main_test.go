@@ -1,9 +1,0 @@
-package group
-
-import (
-	"testing"
-
-	"cistern/bridge/leaktest"
-)
-
-func TestMain(m *testing.M) { leaktest.Main(m) }

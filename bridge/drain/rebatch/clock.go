@@ -1,0 +1,129 @@
+package rebatch
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"cistern/segstore/batch"
+)
+
+const (
+	// A corrected time may be up to aheadMax in the future. If it is later, the known time of the boot is wrong.
+	aheadMax = time.Minute
+	// clocksMax is the maximum number of stored clocks. A gateway has one for each of its processes, and on a site
+	// also one for each partition.
+	clocksMax = 1024
+)
+
+// Correct corrects the times of records that were stored before the clock was set, in all batches of run.
+// Only headers change, since the times of records are relative to the header's base
+// timestamp. If the time of the boot is not known, a batch stays as it is, with Header.ClockUnset.
+//
+// Batches have the id of their clock, so only one batch of each clock is decompressed. A batch without an id is
+// always decompressed.
+func (s *Shaper) Correct(run []byte) {
+	if s == nil {
+		return
+	}
+	for used := 0; ; {
+		h, err := batch.ParseHeader(run[used:])
+		if err != nil || h.Size() > len(run)-used {
+			return
+		}
+		if h.ClockUnset() {
+			s.correct(run[used:used+h.Size()], &h)
+		}
+		used += h.Size()
+	}
+}
+
+func (s *Shaper) correct(b []byte, h *batch.Header) {
+	c, ok := s.clocks.find(h)
+	if !ok {
+		c = s.readClock(b, h)
+	}
+	bootAt, ok := s.cfg.BootAt(c.boot)
+	if !ok {
+		s.logUncorrected(&s.loggedUnknown, "the time of that boot is not known", h)
+		return
+	}
+	shift := bootAt - c.timeAtBoot
+	// If the present time is before that boot, the clock is not set now either.
+	now := s.cfg.Now().UnixMilli()
+	if now >= bootAt && h.MaxTimestamp+shift > now+aheadMax.Milliseconds() {
+		s.logUncorrected(&s.loggedFuture, "the corrected times would be in the future", h)
+		return
+	}
+	var buf [batch.HeaderLen]byte
+	if header, err := moveTimes(h, shift).AppendHeader(buf[:0], b); err == nil {
+		copy(b, header)
+	}
+}
+
+// logUncorrected logs that times can't be corrected, once for each reason.
+func (s *Shaper) logUncorrected(logged *atomic.Bool, reason string, h *batch.Header) {
+	if logged.Swap(true) {
+		return
+	}
+	s.cfg.Logger.Warn("records that were stored before the clock was set are sent with wrong times: "+reason,
+		"first_offset", h.BaseOffset, "last_offset", h.LastOffset(), "first_time_ms", h.BaseTimestamp)
+}
+
+// readClock decodes the first record of b, and returns its clock. A damaged batch may have none. The centre refuses it
+// later.
+func (s *Shaper) readClock(b []byte, h *batch.Header) (c clock) {
+	w := s.workers.get()
+	defer s.workers.put(w)
+	if w.reader.Reset(b, sectionBytesMax) != nil || w.reader.Next(&w.raw) != nil {
+		return c
+	}
+	value, _ := w.raw.Header(batch.HeaderClock)
+	boot, monotonic, ok := batch.ParseClockMark(value)
+	if !ok {
+		return c
+	}
+	c = clock{boot: string(boot), timeAtBoot: w.raw.Timestamp - monotonic}
+	if id, named := h.ClockID(); named {
+		if _, err := batch.Verify(b); err == nil {
+			s.clocks.add(id, c)
+		}
+	}
+	return c
+}
+
+// clock is the wall clock of a gateway before it was set.
+type clock struct {
+	boot       string
+	timeAtBoot int64 // the time that the clock showed at that boot, in ms since 1970
+}
+
+// clocks stores clocks by the id in the batch headers.
+type clocks struct {
+	mu   sync.Mutex
+	byID map[batch.ClockID]clock
+}
+
+func (c *clocks) find(h *batch.Header) (clock, bool) {
+	id, named := h.ClockID()
+	if !named {
+		return clock{}, false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	found, ok := c.byID[id]
+	return found, ok
+}
+
+// add adds a clock. If there are clocksMax, it replaces one of them.
+func (c *clocks) add(id batch.ClockID, one clock) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.byID) >= clocksMax {
+		for other := range c.byID {
+			delete(c.byID, other)
+			break
+		}
+	}
+	c.byID[id] = one
+}

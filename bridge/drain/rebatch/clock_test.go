@@ -1,0 +1,194 @@
+package rebatch
+
+import (
+	"bytes"
+	"log/slog"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// Records were stored before the clock was set. Their pieces have the correct times, merged or not, and are otherwise
+// unchanged.
+func TestTimesAreCorrected(t *testing.T) {
+	want := readings(0, 30)
+	taken := unsetClock(want, boot, 12_345)
+	var run []byte
+	for i := 0; i < 30; i += 10 {
+		run = append(run, stored(t, metadata.CodecZstd, int64(i), 1, true, taken[i:i+10])...)
+	}
+	for i := range want {
+		want[i].Offset, want[i].Headers = int64(i), taken[i].Headers
+	}
+	for name, o := range map[string]Options{"not merged": {}, "merged": merging} {
+		t.Run(name, func(t *testing.T) {
+			all := pieces(t, New(config()), run, o)
+			mustEqual(t, decodeAll(t, all), want)
+			for _, p := range all {
+				if p.Header.ClockUnset() || p.Header.MaxTimestamp < bootAt {
+					t.Errorf("got header %+v, want corrected times", p.Header)
+				}
+			}
+		})
+	}
+}
+
+// Times that can't be corrected don't change. The log has the reason once.
+func TestUncorrectedTimes(t *testing.T) {
+	marked := unsetClock(readings(0, 3), boot, 0)
+	strange := unsetClock(readings(0, 3), "other", 0)
+	odd := readings(0, 3)
+	odd[0].Headers = append(odd[0].Headers, batch.RecordHeader{Key: batch.HeaderClock, Value: []byte("unsynced")})
+	for name, tc := range map[string]struct {
+		records []batch.Record
+		bootAt  int64
+		now     int64
+		want    string // reason in the log; "": the times are corrected
+	}{
+		"known boot":                       {marked, bootAt, now, ""},
+		"unknown boot":                     {strange, bootAt, now, "the time of that boot is not known"},
+		"no clock header":                  {readings(0, 3), bootAt, now, "the time of that boot is not known"},
+		"invalid clock header":             {odd, bootAt, now, "the time of that boot is not known"},
+		"less than a minute in the future": {marked, bootAt, bootAt + 1, ""},
+		"boot in the future":               {marked, bootAt + 2*3_600_000, bootAt + 2*3_600_000 - aheadMax.Milliseconds(), ""},
+		"corrected time in the future":     {unsetAt(marked, 100_000), bootAt, bootAt + 1, "the corrected times would be in the future"},
+		"clock not set now":                {unsetAt(marked, 100_000), bootAt, 1000, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var log bytes.Buffer
+			s := New(Config{
+				BootAt: func(name string) (int64, bool) { return tc.bootAt, name == boot },
+				Now:    func() time.Time { return time.UnixMilli(tc.now) },
+				Logger: slog.New(slog.NewTextHandler(&log, nil)),
+			})
+			run := stored(t, metadata.CodecLZ4, 0, 1, true, tc.records)
+			for range 2 {
+				all := pieces(t, s, run, Options{})
+				if h := all[0].Header; all[0].Copied || h.ClockUnset() != (tc.want != "") {
+					t.Errorf("got copied %v and header %+v, want no copy, and times corrected %v", all[0].Copied, h, tc.want == "")
+				}
+			}
+			if warnings := strings.Count(log.String(), "level=WARN"); !strings.Contains(log.String(), tc.want) || tc.want == "" && warnings > 0 || warnings > 1 {
+				t.Errorf("got %d warnings, want %q once:\n%s", warnings, tc.want, &log)
+			}
+		})
+	}
+}
+
+// Only one batch of each clock is decompressed. After it, even damaged batches of the same clock get correct times. Each
+// clock has its own correction.
+func TestOneBatchOfEachClockIsRead(t *testing.T) {
+	records := readings(0, 10)
+	take := func(name string, wall int64, id batch.ClockID) []byte {
+		return withClockID(t, stored(t, metadata.CodecZstd, 0, 1, true, unsetClock(records, name, wall)), id)
+	}
+	s := New(config())
+	expect := func(name string, one []byte, latest int64) {
+		t.Helper()
+		if got := pieces(t, s, one, Options{})[0].Header.MaxTimestamp; got != latest {
+			t.Errorf("%s: got latest time %d, want %d", name, got, latest)
+		}
+	}
+	damage := func(one []byte) []byte {
+		one = bytes.Clone(one)
+		clear(one[batch.HeaderLen:])
+		return one
+	}
+	right, first := records[9].Timestamp, batch.ClockID{Producer: -77, Number: 1}
+	shown := func(wall int64) int64 { return wall + right - bootAt }
+
+	one := take(boot, 5000, first)
+	expect("damaged, no other batch was read", damage(one), shown(5000))
+	expect("first batch", one, right)
+	expect("damaged", damage(one), right)
+	expect("clock set by hand", take(boot, 9_000_000, batch.ClockID{Producer: -77, Number: 2}), right)
+	expect("of another process", take(boot, 700, batch.ClockID{Producer: 4711, Number: 1}), right)
+	expect("of another boot", take("other", 700, batch.ClockID{Producer: 4712, Number: 1}), shown(700))
+	expect("without an id", take(boot, 800, batch.ClockID{Producer: 4711}), right)
+	expect("without an id, damaged", damage(take(boot, 800, batch.ClockID{Producer: 4711})), shown(800))
+
+	for i := range 2 * clocksMax {
+		expect("one of many clocks", take(boot, int64(i), batch.ClockID{Producer: int64(i), Number: 3}), right)
+	}
+	if len(s.clocks.byID) > clocksMax {
+		t.Errorf("%d clocks are stored, want at most %d", len(s.clocks.byID), clocksMax)
+	}
+}
+
+// unsetAt returns records that were stored later ms after those in records, before the clock was set.
+func unsetAt(records []batch.Record, later int64) []batch.Record {
+	out := readings(0, len(records))
+	for i := range out {
+		out[i].Timestamp += later
+	}
+	return unsetClock(out, boot, 0)
+}
+
+// A batch with times that can be corrected is not merged with one whose times can't, since the centre may refuse wrong
+// times.
+func TestKnownAndUnknownBootsAreNotMerged(t *testing.T) {
+	var run []byte
+	for i, name := range []string{boot, boot, "other", "other", "another", boot} {
+		run = append(run, stored(t, metadata.CodecZstd, int64(5*i), 1, true, unsetClock(readings(5*i, 5), name, 0))...)
+	}
+	var counts []int32
+	for _, p := range pieces(t, New(config()), run, merging) {
+		counts = append(counts, p.Header.Count)
+	}
+	if len(counts) != 3 || counts[0] != 10 || counts[1] != 15 || counts[2] != 5 {
+		t.Errorf("got pieces of %v records, want [10 15 5]", counts)
+	}
+}
+
+// Correcting the times of a damaged batch must not make its checksum valid.
+func TestClockOfDamagedBatch(t *testing.T) {
+	for _, codec := range []metadata.Codec{metadata.CodecNone, metadata.CodecZstd} {
+		one := stored(t, codec, 0, 1, true, unsetClock(readings(0, 5), boot, 0))
+		for i := batch.HeaderLen; i < len(one); i++ {
+			damaged := bytes.Clone(one)
+			damaged[i] ^= 4
+			p := pieces(t, New(config()), damaged, Options{})[0]
+			if _, err := batch.Verify(p.Bytes); err == nil {
+				t.Fatalf("%s: byte %d is damaged, but the piece is valid", codec, i)
+			}
+		}
+	}
+}
+
+// Some records are taken out of a batch for the quarantine. Their times can still be corrected later.
+func TestPartOfBatchKeepsClock(t *testing.T) {
+	records := readings(0, 20)
+	one := withClockID(t, stored(t, metadata.CodecZstd, 100, 5, true, unsetClock(records, boot, 700)), batch.ClockID{Producer: 7, Number: 3})
+	part := next(t, nil, one, Options{From: 104, RecordsMax: 3})
+	if !part.Header.ClockUnset() {
+		t.Errorf("got header %+v, want ClockUnset", part.Header)
+	}
+	for i, r := range decodeAll(t, pieces(t, New(config()), part.Bytes, Options{})) {
+		if r.Timestamp != records[4+i].Timestamp {
+			t.Errorf("record %d: got time %d, want %d", r.Offset, r.Timestamp, records[4+i].Timestamp)
+		}
+	}
+}
+
+// A record of a clock that was set by hand keeps its time in the header when it is retimed.
+func TestOwnTimeOfUntrustedClock(t *testing.T) {
+	for at, want := range map[int64]bool{5000: false, plausibleFrom: true} {
+		builder := batch.NewBuilder(metadata.CodecNone)
+		builder.MarkClockUnset()
+		if _, err := builder.Append(&batch.Record{Timestamp: at, Value: []byte("v")}); err != nil {
+			t.Fatal(err)
+		}
+		stored, err := builder.AppendTo(nil, batch.NoProducer)
+		if err != nil {
+			t.Fatal(err)
+		}
+		p, err := New(Config{}).Next(stored, nil, Options{Times: Times{Now: 9000, Oldest: 8000, Newest: 10_000}})
+		if got := bytes.Contains(p.Bytes, []byte(strconv.FormatInt(at, 10))); err != nil || got != want {
+			t.Errorf("time %d: got it in a header = %t, %v; want %t", at, got, err, want)
+		}
+	}
+}

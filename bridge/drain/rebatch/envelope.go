@@ -1,0 +1,60 @@
+package rebatch
+
+import (
+	"bytes"
+	"encoding/json"
+	"time"
+
+	message "cistern/bridge/record"
+	"cistern/segstore/batch"
+)
+
+// envelope is the value of a record with Options.Envelope. docs/records.md describes it for its readers.
+type envelope struct {
+	Topic  string `json:"topic"`
+	Time   string `json:"time"`            // the record's own, in timeLayout
+	Clock  string `json:"clock,omitempty"` // "unset" if Time is wrong: see batch.HeaderClock
+	Site   string `json:"site,omitempty"`
+	Value  any    `json:"value,omitempty"` // JSON as it is, other text as a string
+	Base64 []byte `json:"value_base64,omitempty"`
+}
+
+// timeLayout is RFC 3339 in UTC. It always has milliseconds, since some readers need one fixed layout.
+const timeLayout = "2006-01-02T15:04:05.000Z"
+
+// envelopes has the buffers for one envelope.
+type envelopes struct {
+	text   bytes.Buffer
+	record []byte
+}
+
+// wrap returns r with its value in an envelope. The result is valid until the next call. A null value stays null, since
+// it deletes the key in a compacted topic.
+func (e *envelopes) wrap(r *batch.Raw, hasTime bool) (wrapped batch.Raw) {
+	topic, value := r.Fields()
+	if value == nil {
+		return *r
+	}
+	if own, ok := r.Header(message.HeaderTopic); ok {
+		topic = own
+	}
+	site, _ := r.Header(message.HeaderSite)
+	v := envelope{Topic: string(topic), Time: time.UnixMilli(r.Timestamp).UTC().Format(timeLayout), Site: string(site)}
+	if !hasTime {
+		v.Clock = "unset"
+	}
+	switch {
+	case message.IsJSON(value):
+		v.Value = json.RawMessage(value)
+	case message.IsPlainText(value):
+		v.Value = string(value)
+	default:
+		v.Base64 = value
+	}
+	e.text.Reset()
+	encoder := json.NewEncoder(&e.text)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(&v) // can't fail: the only part that could is valid JSON
+	wrapped, e.record = r.WithValue(e.record, bytes.TrimSuffix(e.text.Bytes(), []byte("\n")))
+	return wrapped
+}

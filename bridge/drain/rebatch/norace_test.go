@@ -1,0 +1,5 @@
+//go:build !race
+
+package rebatch
+
+const raceEnabled = false

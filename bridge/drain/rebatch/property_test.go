@@ -1,0 +1,299 @@
+package rebatch
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"testing"
+	"time"
+
+	message "cistern/bridge/record"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// storedLog is a random log on flash.
+type storedLog struct {
+	run     []byte
+	records map[int64]storedRecord // records of the undamaged batches by offset
+	damaged []int64                // base offsets of the damaged batches
+}
+
+// storedRecord is a record with its time corrected, if that is possible.
+type storedRecord struct {
+	batch.Record
+	epoch   int32
+	hasTime bool
+}
+
+// newStoredLog returns a log with batches of all kinds.
+func newStoredLog(t testing.TB, rng *rand.Rand) *storedLog {
+	f := &storedLog{records: map[int64]storedRecord{}}
+	codecs := []metadata.Codec{metadata.CodecNone, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd}
+	offset, epoch, at, unset := rng.Int64N(1000), int32(rng.IntN(5)), bootAt, rng.IntN(3) == 0
+	for range 1 + rng.IntN(40) {
+		switch rng.IntN(12) {
+		case 0:
+			offset += 1 + rng.Int64N(50)
+		case 1:
+			epoch++
+		case 2:
+			unset = !unset
+		}
+		records := randomRecords(rng, &at)
+		name, id := boot, batch.ClockID{Producer: int64(rng.IntN(3)), Number: int16(rng.IntN(3))}
+		if id.Producer == 0 {
+			name = "other"
+		}
+		put := records
+		if unset {
+			put = unsetClock(records, name, 1e8*id.Producer+1e7*int64(id.Number))
+		}
+		one := stored(t, codecs[rng.IntN(len(codecs))], offset, epoch, unset, put)
+		if unset {
+			one = withClockID(t, one, id)
+		}
+		if rng.IntN(15) == 0 {
+			one[batch.HeaderLen+rng.IntN(len(one)-batch.HeaderLen)] ^= byte(1 << rng.IntN(8))
+			f.damaged = append(f.damaged, offset)
+		} else {
+			for i, r := range put {
+				hasTime := !unset || name == boot
+				if hasTime {
+					r.Timestamp = records[i].Timestamp
+				}
+				r.Offset = offset + int64(i)
+				f.records[r.Offset] = storedRecord{r, epoch, hasTime}
+			}
+		}
+		f.run = append(f.run, one...)
+		offset += int64(len(records))
+	}
+	return f
+}
+
+// randomOptions returns random options.
+func randomOptions(rng *rand.Rand) Options {
+	o := Options{Flow: "site/stream/0", Identified: rng.IntN(4) == 0, OwnTime: rng.IntN(4) == 0}
+	if rng.IntN(3) == 0 {
+		o.RecordsMax = 1 + rng.Int32N(20)
+	}
+	if rng.IntN(3) == 0 {
+		o.BytesMax = 1 + rng.IntN(20_000)
+	}
+	if rng.IntN(3) == 0 {
+		o.Times = Times{Now: now, Oldest: now - rng.Int64N(1<<rng.IntN(42)), Newest: now + rng.Int64N(1<<rng.IntN(20)), Inspect: rng.IntN(2) == 0}
+	}
+	if rng.IntN(3) == 0 {
+		for _, c := range rng.Perm(5)[:1+rng.IntN(4)] {
+			o.Codecs = append(o.Codecs, metadata.Codec(c))
+		}
+	}
+	return o
+}
+
+// randomRecords returns random valid records with times from at on.
+func randomRecords(rng *rand.Rand, at *int64) []batch.Record {
+	n := 1 + rng.IntN(8)
+	if rng.IntN(10) == 0 {
+		n = 1 + rng.IntN(400)
+	}
+	records := make([]batch.Record, n)
+	for i := range records {
+		*at += rng.Int64N(100)
+		records[i] = batch.Record{Timestamp: *at, Key: randomBytes(rng), Value: randomBytes(rng)}
+		for range rng.IntN(4) {
+			records[i].Headers = append(records[i].Headers, batch.RecordHeader{Key: string(randomBytes(rng)), Value: randomBytes(rng)})
+		}
+	}
+	return records
+}
+
+// randomBytes returns nil, or empty, repetitive or random bytes.
+func randomBytes(rng *rand.Rand) []byte {
+	switch rng.IntN(6) {
+	case 0:
+		return nil
+	case 1:
+		return []byte{}
+	case 2:
+		return bytes.Repeat([]byte("ab"), rng.IntN(500))
+	}
+	b := make([]byte, rng.IntN(60))
+	for i := range b {
+		b[i] = byte(rng.Uint32())
+	}
+	return b
+}
+
+// With random options, the pieces have each undamaged record once and in order. For a damaged batch Next returns an
+// error, or the piece has a wrong checksum.
+func TestPiecesHaveEachRecordOnce(t *testing.T) {
+	c := config()
+	c.Now = func() time.Time { return time.UnixMilli(now + 1e12) }
+	s := New(c)
+	for seed := range uint64(150) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			rng := newRand(seed)
+			f := newStoredLog(t, rng)
+			o, changes := randomOptions(rng), rng.IntN(2) == 0
+			merge := Merge{Bytes: []int{0, 4 << 10, 20_000, 100_000, MergedBytesMax}[rng.IntN(5)]}
+			uncompressed := rng.IntN(5) == 0
+			f.drain(t, s, func() Options {
+				if changes {
+					o = randomOptions(rng)
+				}
+				o.Merge, o.Uncompressed = merge, uncompressed
+				return o
+			})
+		})
+	}
+}
+
+// drain makes pieces of the whole log, and checks their records.
+func (l *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
+	t.Helper()
+	var next int64
+	var damaged []int64
+	sent := 0
+	for run := l.run; len(run) > 0; {
+		s.Correct(run)
+		one, rest, err := batch.Next(run)
+		if err != nil {
+			t.Fatal(err)
+		}
+		h, _ := batch.ParseHeader(one)
+		next = max(next, h.BaseOffset)
+		o := options()
+		o.From = next
+		p, err := s.Next(run, nil, o)
+		if damage, ok := errors.AsType[*DamageError](err); ok {
+			if damage.FirstOffset != next || damage.LastOffset != h.LastOffset() {
+				t.Fatalf("got %+v for the damaged batch %+v, want offsets %d to %d", damage, h, next, h.LastOffset())
+			}
+			damaged, run = append(damaged, h.BaseOffset), rest
+			continue
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		checkPiece(t, run, &p, &o)
+		if _, err := batch.Verify(p.Bytes); err != nil {
+			damaged = append(damaged, p.Header.BaseOffset) // the centre detects it
+		} else {
+			l.checkRecords(t, &p, &o)
+			sent += int(p.Header.Count)
+		}
+		next, run = p.Header.NextOffset(), run[p.Used:]
+	}
+	if !slices.Equal(damaged, l.damaged) {
+		t.Fatalf("got damaged batches %v, want %v", damaged, l.damaged)
+	}
+	if sent != len(l.records) {
+		t.Fatalf("the pieces have %d records, want %d", sent, len(l.records))
+	}
+}
+
+// checkRecords compares the records of a piece with the stored ones.
+func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
+	t.Helper()
+	got := decode(t, p.Bytes)
+	var retimed int32
+	var want []batch.Record
+	for i := range got {
+		r := l.records[p.Header.BaseOffset+int64(i)]
+		w := r.Record
+		var extra []batch.RecordHeader
+		if o.Identified {
+			extra = append(extra, batch.RecordHeader{Key: message.HeaderID, Value: fmt.Appendf(nil, "%s/%d/%d", o.Flow, r.epoch, w.Offset)})
+		}
+		isRetimed := o.Times.Now != 0 && (w.Timestamp < o.Times.Oldest || w.Timestamp > o.Times.Newest)
+		if (o.OwnTime || isRetimed) && r.hasTime {
+			extra = append(extra, batch.RecordHeader{Key: message.HeaderTime, Value: fmt.Append(nil, w.Timestamp)})
+		}
+		const extraMax = 100
+		if len(got) == 1 && o.BytesMax > 0 && len(p.Bytes) > o.BytesMax-extraMax && len(got[0].Headers) == len(w.Headers) {
+			extra = nil // there was no room for them
+		}
+		w.Headers = append(slices.Clip(w.Headers), extra...)
+		if isRetimed {
+			w.Timestamp = o.Times.Now
+			retimed++
+		}
+		want = append(want, w)
+	}
+	mustEqual(t, got, want)
+	if p.Stamps.Retimed != retimed {
+		t.Fatalf("%d records are counted as retimed, want %d", p.Stamps.Retimed, retimed)
+	}
+}
+
+// Many goroutines can use one Shaper.
+func TestConcurrentUse(t *testing.T) {
+	s := New(config())
+	run, records := runOf(t, 60, 10)
+	done := make(chan []batch.Record)
+	const users = 8
+	for range users {
+		go func() {
+			var got []batch.Record
+			defer func() { done <- got }()
+			scratch := make([]byte, 0, 20_000)
+			for rest := run; len(rest) > 0; {
+				p, err := s.Next(rest, scratch, Options{Merge: Merge{Bytes: 20_000}})
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				for r, err := range batch.Records(bytes.Clone(p.Bytes), 1<<20) {
+					if err != nil {
+						t.Error(err)
+						return
+					}
+					got = append(got, r)
+				}
+				rest = rest[p.Used:]
+			}
+		}()
+	}
+	for range users {
+		mustEqual(t, <-done, records)
+	}
+}
+
+// After the first pieces a Shaper allocates almost no memory.
+func TestAllocations(t *testing.T) {
+	if raceEnabled {
+		t.Skip("the race detector empties pools at random")
+	}
+	s := New(config())
+	run, _ := runOf(t, 100, 20)
+	scratch := make([]byte, 0, 256<<10)
+	pass := func() {
+		for rest := run; len(rest) > 0; {
+			p, err := s.Next(rest, scratch, merging)
+			if err != nil {
+				t.Fatal(err)
+			}
+			rest = rest[p.Used:]
+		}
+	}
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))  // each processor has pools of its own
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection empties them
+	pass()
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	const passes = 50 // 22 MB of records
+	for range passes {
+		pass()
+	}
+	runtime.ReadMemStats(&after)
+	total := after.TotalAlloc - before.TotalAlloc
+	if total > 100<<10 {
+		t.Errorf("%d KiB were allocated for %d KiB of batches, want at most 100", total>>10, passes*len(run)>>10)
+	}
+}

@@ -1,0 +1,291 @@
+package rebatch
+
+import (
+	"errors"
+	"io"
+	"strconv"
+	"sync"
+
+	message "cistern/bridge/record"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// plausibleFrom is the start of 2024, in ms since 1970. A clock that was set by hand shows a later time. A record with
+// batch.HeaderClock and an earlier time gets no message.HeaderTime.
+const plausibleFrom = 1_704_067_200_000
+
+// Limits of building batches.
+const (
+	WorkersMax      = 2                     // maximum number of batches that are built at the same time
+	sectionBytesMax = batch.BuilderBytesMax // size limit of a stored batch after decompression
+	builtBytesMax   = metadata.BatchBytesMax
+	outBytesKept    = 1 << 20 // largest buffer that an idle worker keeps
+	reserveShare    = 8       // 1/reserveShare of Options.BytesMax is left free, since some records compress worse
+)
+
+var (
+	errVerbatim = errors.New("the stored batch can leave as it is")
+	errHeaders  = errors.New("a single record is too large with the headers that were added to it")
+)
+
+// worker has the buffers for building a batch.
+type worker struct {
+	reader  batch.RawReader
+	raw     batch.Raw
+	builder batch.Builder
+	sizeMax int    // size limit of the batch before compression
+	hasTime bool   // the times of the records are correct
+	out     []byte // the finished batch
+
+	ownTimes []int64 // the stored timestamp of each record that was added to builder
+
+	extra    [2]batch.RecordHeader
+	id, time []byte // their values
+	prefix   int    // length of id without the offset
+
+	envelopes envelopes
+}
+
+// workers is a pool of at most WorkersMax workers, so that the memory does not depend on the number of partitions. The
+// garbage collector frees idle ones.
+type workers struct {
+	lent chan struct{}
+	pool sync.Pool
+}
+
+func (ws *workers) init() {
+	ws.lent = make(chan struct{}, WorkersMax)
+	ws.pool.New = func() any { return &worker{} }
+}
+
+func (ws *workers) get() *worker {
+	ws.lent <- struct{}{}
+	return ws.pool.Get().(*worker)
+}
+
+func (ws *workers) put(w *worker) {
+	w.builder.Reset()
+	w.reader.Forget(outBytesKept)
+	w.raw = batch.Raw{}
+	if cap(w.out) > outBytesKept {
+		w.out = nil
+	}
+	if w.ownTimes = w.ownTimes[:0]; cap(w.ownTimes) > 2*RecordsMax {
+		w.ownTimes = nil
+	}
+	if cap(w.envelopes.record) > outBytesKept {
+		w.envelopes = envelopes{}
+	}
+	ws.pool.Put(w)
+	<-ws.lent
+}
+
+// rebuild builds a batch from the first n stored batches of run, or fewer. It begins with the record at o.From. first is
+// the header of the first stored batch, and needed says that it has to change. If it needs no change, can't be merged
+// with the next one, and does not become smaller, rebuild returns errVerbatim.
+func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed bool, o *Options) (Piece, error) {
+	w := s.workers.get()
+	defer s.workers.put(w)
+	from := max(first.BaseOffset, o.From)
+	codec, level := o.compression(first, n)
+	w.sizeMax = sizeMax(run[:first.Size()], codec, o.bytesMax())
+	err := w.gather(run, n, o)
+	isOptional := !needed && w.builder.Count() <= int(first.Count) && w.stamps(&o.Times).Retimed == 0
+	switch {
+	case err != nil && (needed || errors.Is(err, batch.ErrChecksum)):
+		return Piece{}, &DamageError{FirstOffset: from, LastOffset: first.LastOffset(), Err: err}
+	case err != nil, isOptional && !o.needsCompression(first):
+		return Piece{}, errVerbatim
+	}
+	if first.ClockUnset() {
+		w.builder.MarkClockUnset()
+	}
+	if err := w.finish(codec, level, o); err != nil {
+		return Piece{}, err
+	}
+	if isOptional && len(w.out) >= first.Size() {
+		return Piece{}, errVerbatim
+	}
+	batch.Stamp(w.out, from, first.LeaderEpoch)
+	h, err := batch.ParseHeader(w.out)
+	if err != nil {
+		return Piece{}, err
+	}
+	return copied(scratch, w.out, moveTimes(&h, 0), usedBytes(run, h.NextOffset()), w.stamps(&o.Times))
+}
+
+// usedBytes returns the size of the batches at the start of run that follow each other and end
+// before offset next.
+func usedBytes(run []byte, next int64) (used int) {
+	for at := int64(-1); ; {
+		h, err := batch.ParseHeader(run[used:])
+		if err != nil || h.NextOffset() > next || at >= 0 && h.BaseOffset != at {
+			return used
+		}
+		used += h.Size()
+		at = h.NextOffset()
+	}
+}
+
+// compression returns the codec and the gzip level (0: the fastest) for a new batch. It is made of n stored ones, and h is
+// the header of the first.
+func (o *Options) compression(h *batch.Header, n int) (codec metadata.Codec, level int) {
+	codec = h.Codec()
+	if o.needsCompression(h) {
+		codec = o.StreamCodec
+	}
+	switch {
+	case n > 1:
+		return o.bestCodec(), mergeLevel
+	case o.Uncompressed, o.Envelope, !o.reads(codec):
+		return o.bestCodec(), 0
+	}
+	return codec, 0
+}
+
+// sizeMax returns the size limit of a batch before compression. limit is the limit after it. sizeMax assumes the
+// compression ratio of the stored batch b, but at least 1. With several gzip members or zstd frames, b states the size of
+// only one, which may be 0.
+func sizeMax(b []byte, codec metadata.Codec, limit int) int {
+	h, err := batch.ParseHeader(b)
+	switch {
+	case codec == metadata.CodecNone:
+		return limit
+	case err != nil || h.Codec() == metadata.CodecNone:
+		return batch.BuilderBytesMax // the compression ratio is not known
+	}
+	limit -= limit / reserveShare
+	expected := int64(limit) * int64(batch.SectionSize(b)) / int64(len(b)-batch.HeaderLen+1)
+	return int(min(max(expected, int64(limit)), batch.BuilderBytesMax))
+}
+
+// gather adds the records of up to n stored batches to w's builder, until the piece is full. It returns an error only if
+// the first batch is damaged. If a later one is damaged, the piece ends before it.
+func (w *worker) gather(run []byte, n int, o *Options) error {
+	var y retry.Yielder
+	for i := range n {
+		y.Yield()
+		b, rest, err := batch.Next(run)
+		if err != nil {
+			return err
+		}
+		if i == 1 {
+			w.sizeMax = o.Merge.maxBytes()
+		}
+		h, err := batch.Verify(b)
+		if err == nil {
+			err = h.CheckProduced()
+		}
+		whole := false
+		if err == nil {
+			whole, err = w.add(b, &h, o)
+		}
+		if err != nil && i == 0 {
+			return err
+		}
+		if !whole {
+			return nil
+		}
+		run = rest
+	}
+	return nil
+}
+
+// add adds the records of b from o.From on, and reports whether all of them fit. If not, it adds as many as fit of the
+// first batch, and none of a later one.
+func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err error) {
+	if err := w.reader.Reset(b, sectionBytesMax); err != nil {
+		return false, err
+	}
+	w.begin(h, o)
+	before := w.builder.Count()
+	for {
+		if err := w.reader.Next(&w.raw); err != nil {
+			if err == io.EOF {
+				return true, nil
+			}
+			w.builder.Truncate(before)
+			return false, err
+		}
+		if w.raw.Offset < o.From {
+			continue
+		}
+		if !w.append(o) {
+			if before > 0 {
+				w.builder.Truncate(before)
+			}
+			return false, nil
+		}
+		w.ownTimes = append(w.ownTimes, w.raw.Timestamp)
+	}
+}
+
+// append adds the record in w.raw, and reports whether it fits. The first one always fits.
+func (w *worker) append(o *Options) bool {
+	record, bare := w.raw, w.raw
+	if o.Envelope {
+		record = w.envelopes.wrap(&w.raw, w.hasTime)
+	}
+	record.Timestamp = o.Times.Sent(w.raw.Timestamp)
+	bare.Timestamp = record.Timestamp
+	if n := w.builder.Count(); n > 0 {
+		return (o.RecordsMax == 0 || n < int(o.RecordsMax)) && w.builder.AppendRaw(&record, w.headers(o), w.sizeMax)
+	}
+	// No batch can hold the envelope of a record of megabytes. Without it, the centre may take the record or refuse it.
+	return w.builder.AppendRaw(&record, w.headers(o), batch.BuilderBytesMax) || w.builder.AppendRaw(&bare, w.headers(o), batch.BuilderBytesMax)
+}
+
+// begin prepares the headers that are added to the records of a stored batch.
+func (w *worker) begin(h *batch.Header, o *Options) {
+	w.hasTime = !h.ClockUnset()
+	w.id = append(w.id[:0], o.Flow...)
+	w.id = append(w.id, '/')
+	w.id = strconv.AppendInt(w.id, int64(h.LeaderEpoch), 10)
+	w.id = append(w.id, '/')
+	w.prefix = len(w.id)
+}
+
+// headers returns the headers that are added to the record in w.raw.
+func (w *worker) headers(o *Options) []batch.RecordHeader {
+	all := w.extra[:0]
+	if o.Identified {
+		w.id = strconv.AppendInt(w.id[:w.prefix], w.raw.Offset, 10)
+		all = append(all, batch.RecordHeader{Key: message.HeaderID, Value: w.id})
+	}
+	if o.addsTime(w.raw.Timestamp) && (w.hasTime || w.raw.Timestamp >= plausibleFrom) {
+		if _, has := w.raw.Header(message.HeaderTime); !has {
+			w.time = strconv.AppendInt(w.time[:0], w.raw.Timestamp, 10)
+			all = append(all, batch.RecordHeader{Key: message.HeaderTime, Value: w.time})
+		}
+	}
+	return all
+}
+
+// addsTime reports whether a record with this timestamp gets message.HeaderTime.
+func (o *Options) addsTime(own int64) bool {
+	return o.OwnTime || !o.Times.keeps(own) && !o.omitsHeaders
+}
+
+// finish compresses the batch. If it is too large then, finish removes the second half of its records
+// and tries again. For a single record it tries the best codec and level: lower ones leave base64 as it is.
+func (w *worker) finish(codec metadata.Codec, level int, o *Options) (err error) {
+	for {
+		w.builder.SetCodec(codec, level)
+		w.out, err = w.builder.AppendTo(w.out[:0], batch.NoProducer)
+		if err != nil || len(w.out) <= o.bytesMax() {
+			return err
+		}
+		switch n := w.builder.Count(); {
+		case n > 1:
+			w.builder.Truncate(n / 2)
+		case codec != o.bestCodec() || level != batch.LevelMax:
+			codec, level = o.bestCodec(), batch.LevelMax
+		case o.Identified || o.addsTime(w.ownTimes[0]):
+			return errHeaders
+		default:
+			return nil
+		}
+	}
+}

@@ -1,0 +1,287 @@
+package rebatch
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	message "cistern/bridge/record"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// A nil Shaper returns the stored batches.
+func TestNilShaper(t *testing.T) {
+	run, records := runOf(t, 3, 4)
+	var s *Shaper
+	all := pieces(t, s, run, Options{})
+	if len(all) != 3 || all[0].Copied {
+		t.Fatalf("got %d pieces, want 3 that are not copied", len(all))
+	}
+	mustEqual(t, decodeAll(t, all), records)
+	if _, err := s.Next(nil, nil, Options{}); !errors.Is(err, batch.ErrTruncated) {
+		t.Errorf("empty run: got %v, want %v", err, batch.ErrTruncated)
+	}
+}
+
+func TestSmallBatchesAreMerged(t *testing.T) {
+	run, records := runOf(t, 40, 5)
+	all := pieces(t, New(config()), run, merging)
+	if len(all) != 1 || !all[0].Copied || all[0].Header.Codec() != metadata.CodecGzip {
+		t.Fatalf("got %d pieces, the first with header %+v; want one with gzip", len(all), all[0].Header)
+	}
+	mustEqual(t, decodeAll(t, all), records)
+	h := all[0].Header
+	if h.Count != 200 || h.MaxTimestamp < h.BaseTimestamp || h.ClockUnset() {
+		t.Errorf("got header %+v, want 200 records", h)
+	}
+}
+
+// All pieces except the last one have at least half of the allowed size.
+func TestSizeOfPieces(t *testing.T) {
+	records := readings(0, 3000)
+	for _, codec := range []metadata.Codec{metadata.CodecNone, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
+		run := stored(t, codec, 0, 1, false, records)
+		for _, to := range []metadata.Codec{codec, metadata.CodecNone, metadata.CodecGzip} {
+			bytesMax := 30_000
+			all := pieces(t, New(config()), run, Options{BytesMax: bytesMax, Codecs: []metadata.Codec{to}})
+			for i, p := range all {
+				if len(p.Bytes) < bytesMax/2 && i < len(all)-1 {
+					t.Errorf("%s to %s: piece %d of %d has %d bytes, want at least half of %d", codec, to, i, len(all), len(p.Bytes), bytesMax)
+				}
+			}
+		}
+	}
+}
+
+// Some differences between batches end a merged batch.
+func TestEndOfMergedBatch(t *testing.T) {
+	type part struct {
+		base  int64
+		n     int
+		epoch int32
+		unset bool
+	}
+	for name, tc := range map[string]struct {
+		parts []part
+		want  []int32 // records of each piece
+	}{
+		"no difference":     {[]part{{0, 5, 1, false}, {5, 5, 1, false}}, []int32{10}},
+		"another epoch":     {[]part{{0, 5, 1, false}, {5, 5, 2, false}, {10, 1, 2, false}}, []int32{5, 6}},
+		"missing records":   {[]part{{0, 5, 1, false}, {6, 5, 1, false}, {11, 1, 1, false}}, []int32{5, 6}},
+		"the clock was set": {[]part{{0, 5, 1, true}, {5, 5, 1, true}, {10, 5, 1, false}, {15, 1, 1, false}}, []int32{16}},
+		"large batch":       {[]part{{0, 5, 1, false}, {5, 5, 1, false}, {10, 300, 1, false}, {310, 1, 1, false}, {311, 1, 1, false}}, []int32{10, 300, 2}},
+		"size limit":        {[]part{{0, 100, 1, false}, {100, 100, 1, false}, {200, 100, 1, false}}, []int32{200, 100}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var run []byte
+			var want []batch.Record
+			for _, p := range tc.parts {
+				records := readings(int(p.base), p.n)
+				for i := range records {
+					records[i].Offset = p.base + int64(i)
+				}
+				put := records
+				if p.unset {
+					put = unsetClock(records, boot, 5000)
+					for i := range records {
+						records[i].Headers = put[i].Headers
+					}
+				}
+				run = append(run, stored(t, metadata.CodecSnappy, p.base, p.epoch, p.unset, put)...)
+				want = append(want, records...)
+			}
+			all := pieces(t, New(config()), run, Options{Merge: Merge{Bytes: 64 << 10}})
+			var counts []int32
+			for _, p := range all {
+				counts = append(counts, p.Header.Count)
+			}
+			if !slices.Equal(counts, tc.want) {
+				t.Fatalf("got pieces of %v records, want %v", counts, tc.want)
+			}
+			mustEqual(t, decodeAll(t, all), want)
+		})
+	}
+}
+
+// Merged batches keep the limits of Merge.Bytes and RecordsMax, and have at least a third of the size.
+func TestLimitsOfMergedBatch(t *testing.T) {
+	run, records := runOf(t, 120, 20)
+	for _, bytesMax := range []int{4 << 10, 10_000, 100_000, 1 << 30} {
+		limit := min(bytesMax, MergedBytesMax)
+		all := pieces(t, New(config()), run, Options{Merge: Merge{Bytes: bytesMax}})
+		for i, p := range all {
+			size := batch.HeaderLen + batch.SectionSize(p.Bytes)
+			if size > limit && p.Copied {
+				t.Errorf("a piece has %d bytes, want at most %d", size, limit)
+			}
+			if size < limit/3 && i < len(all)-1 {
+				t.Errorf("a piece has %d bytes, want at least %d", size, limit/3)
+			}
+		}
+		mustEqual(t, decodeAll(t, all), records)
+	}
+	var tiny []byte
+	one := stored(t, metadata.CodecNone, 0, 0, false, []batch.Record{{}})
+	for i := range RecordsMax + 10 {
+		batch.Stamp(one, int64(i), 0)
+		tiny = append(tiny, one...)
+	}
+	if p := next(t, New(config()), tiny, merging); p.Header.Count != RecordsMax {
+		t.Errorf("a piece has %d records, want %d", p.Header.Count, RecordsMax)
+	}
+}
+
+// For a damaged batch Next returns an error with its offsets. The batches before it are in an earlier piece.
+func TestDamage(t *testing.T) {
+	parts := [][]byte{}
+	for i := range 5 {
+		parts = append(parts, stored(t, metadata.CodecZstd, int64(i*10), 1, false, readings(i*10, 10)))
+	}
+	parts[2][len(parts[2])-1] ^= 1
+	run := slices.Concat(parts...)
+	for name, o := range map[string]Options{"merged": merging, "identified": {Merge: merging.Merge, Identified: true, Flow: "s/t/0"}} {
+		t.Run(name, func(t *testing.T) {
+			s := New(config())
+			p := next(t, s, run, o)
+			if p.Header.Count != 20 {
+				t.Fatalf("the piece before the damage has %d records, want 20", p.Header.Count)
+			}
+			_, err := s.Next(run[p.Used:], nil, o)
+			damage, ok := errors.AsType[*DamageError](err)
+			if !ok || damage.FirstOffset != 20 || damage.LastOffset != 29 || !errors.Is(err, batch.ErrChecksum) {
+				t.Fatalf("got %v, want a DamageError for offsets 20 to 29", err)
+			}
+			rest := run[p.Used+len(parts[2]):]
+			if p := next(t, s, rest, o); p.Header.BaseOffset != 30 || p.Header.Count != 20 {
+				t.Errorf("behind the damage: got header %+v, want 20 records from 30 on", p.Header)
+			}
+		})
+	}
+	t.Run("one batch before it", func(t *testing.T) {
+		s := New(config())
+		if p := next(t, s, run[len(parts[0]):], merging); p.Copied || !bytes.Equal(p.Bytes, parts[1]) {
+			t.Errorf("got header %+v, want the stored batch before the damage", p.Header)
+		}
+	})
+	t.Run("not decompressed", func(t *testing.T) {
+		p, err := New(config()).Next(parts[2], nil, Options{})
+		if err != nil || !bytes.Equal(p.Bytes, parts[2]) {
+			t.Errorf("got %v, want the stored batch without a check", err)
+		}
+	})
+}
+
+// With Identified each record has its id. If a batch is made again, it has the same bytes.
+func TestIdentified(t *testing.T) {
+	run, records := runOf(t, 3, 7)
+	for i := range records {
+		records[i].Headers = append(slices.Clip(records[i].Headers), batch.RecordHeader{Key: message.HeaderID, Value: fmt.Appendf(nil, "north/mqtt/4/3/%d", i)})
+	}
+	o := Options{Flow: "north/mqtt/4", Identified: true}
+	for name, tc := range map[string]struct {
+		s     *Shaper
+		merge Merge
+		want  int
+	}{"nil": {nil, Merge{}, 3}, "not merged": {New(config()), Merge{}, 3}, "merged": {New(config()), merging.Merge, 1}} {
+		t.Run(name, func(t *testing.T) {
+			o.Merge = tc.merge
+			all := pieces(t, tc.s, run, o)
+			if len(all) != tc.want {
+				t.Errorf("got %d pieces, want %d", len(all), tc.want)
+			}
+			mustEqual(t, decodeAll(t, all), records)
+			again := pieces(t, tc.s, run, o)
+			for i := range all {
+				if !bytes.Equal(all[i].Bytes, again[i].Bytes) {
+					t.Errorf("piece %d: the second time it has other bytes", i)
+				}
+			}
+		})
+	}
+}
+
+// The largest batches have no room for the ids, so they become several pieces. A single record without room for its id
+// is sent without it.
+func TestIdentifiedLarge(t *testing.T) {
+	o := Options{Flow: strings.Repeat("x", 100), Identified: true}
+	rng := newRand(5)
+	full := func(size int) (run []byte, records []batch.Record) {
+		b := batch.NewBuilder(metadata.CodecNone)
+		for {
+			r := batch.Record{Offset: int64(len(records)), Timestamp: now, Value: make([]byte, size)}
+			for i := range r.Value {
+				r.Value[i] = byte(rng.Uint32())
+			}
+			full, err := b.Append(&r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if full {
+				run, err := b.AppendTo(nil, batch.NoProducer)
+				if err != nil {
+					t.Fatal(err)
+				}
+				return run, records
+			}
+			records = append(records, r)
+		}
+	}
+	for size, want := range map[int]int{10: 8, 500: 2, 990_000: 1, 999_900: 1} {
+		run, records := full(size)
+		all := pieces(t, New(config()), run, o)
+		if len(all) > want {
+			t.Errorf("records of %d bytes: got %d pieces, want at most %d", size, len(all), want)
+		}
+		if size < 999_900 {
+			for i := range records {
+				records[i].Headers = []batch.RecordHeader{{Key: message.HeaderID, Value: fmt.Appendf(nil, "%s/-1/%d", o.Flow, i)}}
+			}
+		}
+		mustEqual(t, decodeAll(t, all), records)
+	}
+}
+
+// A span is full if more records could not join it.
+func TestSpan(t *testing.T) {
+	small, _ := runOf(t, 3, 5)
+	large, _ := runOf(t, 2, 1000)
+	many, _ := runOf(t, 30, 40)
+	epochs := append(stored(t, metadata.CodecZstd, 0, 1, false, readings(0, 2)), stored(t, metadata.CodecZstd, 2, 2, false, readings(2, 2))...)
+	clocks := append(stored(t, metadata.CodecZstd, 0, 1, true, readings(0, 2)), stored(t, metadata.CodecZstd, 2, 1, false, readings(2, 2))...)
+	m := merging.Merge
+	for name, tc := range map[string]struct {
+		run  []byte
+		o    Options
+		want Span // without Bytes
+	}{
+		"room for more":           {small, merging, Span{Batches: 3, Records: 15}},
+		"from inside a batch":     {small, Options{Merge: m, From: 3}, Span{Batches: 3, Records: 12}},
+		"exactly RecordsMax":      {small, Options{Merge: m, From: 3, RecordsMax: 12}, Span{Batches: 3, Records: 12, Full: true}},
+		"more than RecordsMax":    {small, Options{Merge: m, RecordsMax: 12}, Span{Batches: 2, Records: 10, Full: true}},
+		"large batch":             {large, Options{Merge: Merge{Bytes: MergedBytesMax, LargeBytes: 128 << 10}}, Span{Batches: 1, Records: 1000, Full: true}},
+		"less than half of Bytes": {large, merging, Span{Batches: 2, Records: 2000}},
+		"enough for a piece":      {many, Options{Merge: Merge{Bytes: 30_000}}, Span{Batches: 3, Records: 120, Full: true}},
+		"another epoch":           {epochs, merging, Span{Batches: 1, Records: 2, Full: true}},
+		"another clock":           {clocks, merging, Span{Batches: 1, Records: 2, Full: true}},
+		"no merging":              {small, Options{}, Span{Batches: 1, Records: 5, Full: true}},
+		"empty run":               {nil, merging, Span{Batches: 1, Full: true}},
+	} {
+		got := tc.o.Span(tc.run)
+		if got.Bytes = 0; got != tc.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, tc.want)
+		}
+	}
+}
+
+func TestScratchIsUsed(t *testing.T) {
+	run, _ := runOf(t, 10, 5)
+	scratch := make([]byte, 0, 64<<10)
+	p, err := New(config()).Next(run, scratch, merging)
+	if err != nil || &p.Bytes[0] != &scratch[:1][0] {
+		t.Errorf("the piece is not in scratch; %v", err)
+	}
+}

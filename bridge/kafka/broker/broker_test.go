@@ -1,0 +1,275 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/kafka"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+const (
+	testStream     = "readings"
+	testPartitions = 3
+	testEpoch      = 7
+	bootAt         = int64(1_700_000_000_000)
+)
+
+// testServer serves the logs of one store. They are replicated: tests move the high watermark.
+type testServer struct {
+	*Server
+	t     *testing.T
+	store *segstore.Store
+	image *metadata.Image
+	logs  [testPartitions]*testLog
+	stop  func()
+}
+
+// testLog is a log that may have lost records, and whose end may be known.
+type testLog struct {
+	*segstore.Log
+	mu                  sync.Mutex
+	lostFirst, lostNext int64
+	isPast              int64 // no gateway has records from here on; 0: not known
+	reads               atomic.Int32
+	asked               chan int64 // offsets behind the high watermark for which readers wait
+}
+
+// lose makes the records from first to next-1 unreadable.
+func (l *testLog) lose(first, next int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lostFirst, l.lostNext = first, next
+}
+
+func (l *testLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+	l.reads.Add(1)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.lostFirst <= offset && offset < l.lostNext {
+		return buf, &segstore.CorruptError{FirstOffset: l.lostFirst, LastOffset: l.lostNext - 1}
+	}
+	out, err := l.Log.ReadPaced(offset, buf, sizeMax)
+	for at := len(buf); at < len(out); {
+		h, _ := batch.ParseHeader(out[at:])
+		if l.lostFirst <= h.BaseOffset && h.BaseOffset < l.lostNext {
+			return out[:at], nil
+		}
+		at += h.Size()
+	}
+	return out, err
+}
+
+func (l *testLog) EndsBefore(_ context.Context, offset int64) bool {
+	select {
+	case l.asked <- offset:
+	default:
+	}
+	return l.isPast > 0 && offset > l.isPast
+}
+
+func (l *testLog) EndOffsetForEpoch(epoch int32) (int32, int64, bool) {
+	last, end := l.Log.EndOffsetForEpoch(epoch)
+	return last, end, true
+}
+
+func (l *testLog) OffsetForTime(from, time int64) (int64, bool) {
+	return l.Log.OffsetForTime(from, time), true
+}
+
+func newTestServer(t *testing.T) *testServer {
+	store, err := segstore.Open(segstore.Config{Dir: t.TempDir(), MaxBytes: 64 << 20})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := metadata.DefaultStreamConfig(testStream)
+	c.Partitions = testPartitions
+	if err := store.PutStream(c); err != nil {
+		t.Fatal(err)
+	}
+	s := &testServer{t: t, store: store, image: metadata.NewImage()}
+	stream := &metadata.StreamState{Config: c, Partitions: make([]metadata.PartitionState, testPartitions)}
+	for i := range stream.Partitions {
+		stream.Partitions[i] = metadata.PartitionState{Replicas: []metadata.NodeID{1}, ISR: []metadata.NodeID{1}, Leader: 1, LeaderEpoch: testEpoch}
+		log := store.Log(metadata.PartitionID{Stream: testStream, Partition: int32(i)})
+		log.Replicate(nil)
+		log.SetEpoch(testEpoch)
+		s.logs[i] = &testLog{Log: log, asked: make(chan int64, 1)}
+	}
+	s.image.Members[1] = metadata.Member{ID: 1, Name: "a"}
+	s.image.Streams[testStream] = stream
+	s.Server = New(Config{
+		Listener: Listener{Address: "127.0.0.1:0"},
+		Image:    func() *metadata.Image { return s.image },
+		Self:     func() metadata.NodeID { return 1 },
+		Logs: func(p metadata.PartitionID) (Log, error) {
+			if p.Partition >= testPartitions {
+				return nil, errors.New("no gateway answers")
+			}
+			return s.logs[p.Partition], nil
+		},
+		Shaper: shape.New(shape.Config{BootAt: func(string) (int64, bool) { return bootAt, true }}),
+		Logger: slog.New(slog.DiscardHandler),
+	})
+	t.Cleanup(func() {
+		if err := store.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	s.stop = run(t, s.Server)
+	return s
+}
+
+// run runs a server until the end of the test, or until stop is called.
+func run(t *testing.T, s *Server) (stop func()) {
+	t.Helper()
+	if err := s.Listen(); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error)
+	go func() { done <- s.Run(ctx) }()
+	stop = sync.OnceFunc(func() {
+		cancel()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+	t.Cleanup(stop)
+	return stop
+}
+
+// newKafkaClient returns a client that is closed at the end of the test.
+func newKafkaClient(t *testing.T, address string, options ...kgo.Opt) *kgo.Client {
+	t.Helper()
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(address))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(client.Close)
+	return client
+}
+
+// append appends a batch of n records with a time, and values of size bytes. They are not committed yet.
+func (s *testServer) append(partition, n, size int, time int64) {
+	s.t.Helper()
+	var records []batch.Record
+	for i := range n {
+		value := fmt.Appendf(nil, "%d/%d", partition, s.logs[partition].EndOffset()+int64(i))
+		records = append(records, batch.Record{Timestamp: time, Value: append(value, make([]byte, max(0, size-len(value)))...)})
+	}
+	s.appendBatch(partition, batch.NewBuilder(metadata.CodecNone), records...)
+}
+
+// appendBatch adds records to b, and appends its batch.
+func (s *testServer) appendBatch(partition int, b *batch.Builder, records ...batch.Record) {
+	s.t.Helper()
+	for _, r := range records {
+		if _, err := b.Append(&r); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	encoded, err := b.AppendTo(nil, batch.NoProducer)
+	if err == nil {
+		_, err = s.store.Commit(segstore.Entry{Log: s.logs[partition].Log, Batch: encoded})
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// commit moves the high watermark to the end of the log.
+func (s *testServer) commit(partition int) {
+	s.logs[partition].SetHighWatermark(s.logs[partition].EndOffset())
+}
+
+func (s *testServer) connect() *kafka.Conn {
+	s.t.Helper()
+	nc, err := net.Dial("tcp", s.Addr().String())
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	conn, err := kafka.Open(await.Context(s.t), nc, 1, s.Addr().String(), kafka.Config{}, nil)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { conn.Close(); <-conn.Done() })
+	return conn
+}
+
+// request sends a request and returns the response.
+func request[R kmsg.Response](t *testing.T, conn *kafka.Conn, req kmsg.Request) R {
+	t.Helper()
+	resp, err := conn.Do(await.Context(t), req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return resp.(R)
+}
+
+// fetchFrom returns a request for one partition.
+func fetchFrom(partition int32, offset int64) *kmsg.FetchRequest {
+	req := kmsg.NewPtrFetchRequest()
+	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 12, -1, 0, 1, 50<<20
+	t := kmsg.NewFetchRequestTopic()
+	t.Topic = testStream
+	req.Topics = append(req.Topics, t)
+	addPartition(req, partition, offset)
+	return req
+}
+
+func addPartition(req *kmsg.FetchRequest, partition int32, offset int64) {
+	p := kmsg.NewFetchRequestTopicPartition()
+	p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, 1<<20
+	req.Topics[0].Partitions = append(req.Topics[0].Partitions, p)
+}
+
+// describe returns the partitions of a response as "partition:first-next", with the offsets of their batches.
+func describe(resp *kmsg.FetchResponse) (all []string) {
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			switch first, next := offsets(p.RecordBatches); {
+			case p.ErrorCode != 0:
+				all = append(all, fmt.Sprintf("%d:error %d", p.Partition, p.ErrorCode))
+			case p.RecordBatches == nil:
+				all = append(all, fmt.Sprintf("%d:null", p.Partition))
+			case next == 0:
+				all = append(all, fmt.Sprintf("%d:none", p.Partition))
+			default:
+				all = append(all, fmt.Sprintf("%d:%d-%d", p.Partition, first, next))
+			}
+		}
+	}
+	return all
+}
+
+func offsets(batches []byte) (first, next int64) {
+	for first = -1; len(batches) > 0; {
+		one, rest, err := batch.Next(batches)
+		if err != nil {
+			return -1, -1
+		}
+		h, err := batch.Verify(one)
+		if err != nil {
+			return -1, -1
+		}
+		if first < 0 {
+			first = h.BaseOffset
+		}
+		next, batches = h.NextOffset(), rest
+	}
+	return first, next
+}

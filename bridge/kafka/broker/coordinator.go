@@ -1,0 +1,237 @@
+package broker
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/bridge/kafka"
+	"cistern/bridge/kafka/group"
+	"cistern/bridge/mqtt"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/metadata"
+	port "cistern/gossip/transport"
+	"cistern/gossip/transport/rpc"
+	"cistern/segstore/table"
+)
+
+// Protocol is the name of this server's protocol at the site port. Other gateways forward requests of their clients to it.
+const Protocol = "cistern-broker"
+
+// OffsetsTable is the name of the table with the offsets of consumer groups. Its leader coordinates all groups.
+const OffsetsTable = "offsets"
+
+var offsetsPartition = metadata.PartitionID{Stream: metadata.TablePrefix + OffsetsTable}
+
+const (
+	// forwardTimeout limits a request to the coordinator. A member may wait for others as long as their rebalance timeout,
+	// which is 5 minutes by default. Most clients end the connection earlier.
+	forwardTimeout = 30 * time.Minute
+	createTimeout  = 5 * time.Second // for the table with the offsets
+)
+
+// findCoordinator answers with the coordinator of all groups, or with this gateway if the client can't reach that.
+func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindCoordinatorRequest, respond func(kmsg.Response)) {
+	resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
+	resp.NodeID, resp.Port = -1, -1
+	if req.CoordinatorType != 0 { // librdkafka repeats the request after most other errors
+		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, new("gateways have no transactions")
+		respond(resp)
+		return
+	}
+	c.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, createTimeout)
+		defer cancel()
+		if err := s.cfg.Offsets.Create(ctx); err != nil {
+			resp.ErrorCode, resp.ErrorMessage = kerr.CoordinatorNotAvailable.Code, new(err.Error())
+			respond(resp)
+			return
+		}
+		image := s.cfg.Image()
+		v := s.view(c, image)
+		node := v.self
+		if p := image.Partition(offsetsPartition); p != nil {
+			node = v.leader(p)
+		}
+		resp.NodeID, resp.Host, resp.Port = int32(node), v.addresses[node].host, v.addresses[node].port
+		respond(resp)
+	})
+}
+
+// serveGroup answers a request of a consumer group, or forwards it to the coordinator.
+func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, respond func(kmsg.Response)) {
+	if !c.isPeer {
+		switch r := req.(type) {
+		case *kmsg.OffsetCommitRequest:
+			respond = s.filterCommit(c, r, respond)
+		case *kmsg.JoinGroupRequest:
+			if c.rights() != nil && len(s.visibleStreams(c, s.cfg.Image())) == 0 { // it could only take names from other users
+				s.report(c, mqtt.SubscriptionsRefused, c.Holder.User, "a Kafka client joins a consumer group, and may read no stream")
+				respond(group.Refusal(r, kerr.GroupAuthorizationFailed.Code))
+				return
+			}
+		}
+	}
+	from := s.groupClient(c)
+	serveHere := func() { s.cfg.Groups.Serve(ctx, from, req, respond) }
+	coordinator, isOther := s.otherCoordinator()
+	if !isOther || c.isPeer {
+		// Holders take turns, which they would not at the coordinator's mutex. A connection that has given way does not wait
+		// for its turn: the memory of its request is no longer counted.
+		if slot, err := s.checks.Acquire(ctx, c.Holder, 1, nil); err == nil {
+			defer slot.Release()
+			serveHere() // it refuses the request if this gateway does not coordinate
+		}
+		return
+	}
+	if c.forward == nil {
+		c.forward = &forwarder{server: s, sent: make(chan struct{})}
+		close(c.forward.sent)
+		context.AfterFunc(ctx, c.forward.redialer.Close)
+	}
+	c.forward.forward(ctx, c, from, coordinator, req, respond, serveHere)
+}
+
+// groupClient returns the sender of a request for the coordinator.
+func (s *Server) groupClient(c *client) group.Client {
+	if c.forwardedFor != nil {
+		return *c.forwardedFor
+	}
+	from := group.Client{ID: c.ClientID(), Host: hostOf(c.NetConn().RemoteAddr()), Holder: c.Holder}
+	if rights := c.rights(); rights != nil {
+		from.MaySeeAll, from.MayChangeAll = rights.MayReceive(groupsTopic), rights.MayPublish(groupsTopic)
+	}
+	return from
+}
+
+// authenticateOrIntroduce handles SaslAuthenticate. From another gateway the request is an introduction: it has the group.Client
+// whose requests follow.
+func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
+	if !c.isPeer {
+		s.saslAuthenticate(ctx, c, req, respond)
+		return
+	}
+	isFirst := c.forwardedFor == nil
+	c.forwardedFor = new(group.Client) // after an error, requests that were read already have no rights
+	if msgpack.Unmarshal(req.SASLAuthBytes, c.forwardedFor) != nil || isFirst && !s.countPeer(ctx, c, c.forwardedFor.Holder) {
+		c.End()
+	}
+	respond(req.ResponseKind())
+}
+
+// countPeer counts a connection of another gateway for the holder of its client. It returns false if that has to give way.
+func (s *Server) countPeer(ctx context.Context, c *client, h share.Holder) bool {
+	address, _ := netip.ParseAddr(h.Address)
+	slot := s.peers.Add(address, c.End)
+	context.AfterFunc(ctx, slot.Remove)
+	return slot.LogIn(h.User, false)
+}
+
+// otherCoordinator returns the gateway that coordinates the groups, unless it is this one or unknown.
+func (s *Server) otherCoordinator() (m metadata.Member, isOther bool) {
+	image := s.cfg.Image()
+	p := image.Partition(offsetsPartition)
+	if p == nil || p.Leader == s.cfg.Self() {
+		return m, false
+	}
+	m, isOther = image.Members[p.Leader]
+	return m, isOther && !m.Fenced
+}
+
+// forwarder has a client's connection to the coordinator. The client's requests need one of their own, since
+// a member may wait for minutes for the answer to JoinGroup, and answers come in the order of the requests.
+type forwarder struct {
+	server *Server
+	sent   chan struct{} // closed when the last request was sent; only the client's reader uses it
+
+	redialer rpc.Redialer[*kafka.Conn]
+
+	// Requests use these fields one after the other:
+	conn *kafka.Conn     // the last one; nil before the first
+	to   metadata.Member // of conn
+	from *group.Client   // as introduced on conn; nil before
+}
+
+// forward sends a request to the coordinator, after all earlier ones. If that fails, it calls refuse.
+func (f *forwarder) forward(ctx context.Context, c *client, from group.Client, to metadata.Member, req kmsg.Request, respond func(kmsg.Response), refuse func()) {
+	earlier, sent := f.sent, make(chan struct{})
+	f.sent = sent
+	c.Go(func() {
+		defer close(sent)
+		<-earlier
+		conn, err := f.connect(ctx, to, from)
+		if err == nil {
+			err = conn.Start(req, func(resp kmsg.Response, err error) {
+				if err != nil {
+					refuse()
+					return
+				}
+				respond(resp)
+			})
+		}
+		if err != nil {
+			refuse()
+		}
+	})
+}
+
+// connect returns the connection to the coordinator, or opens another one if it has ended or the coordinator has changed.
+func (f *forwarder) connect(ctx context.Context, to metadata.Member, from group.Client) (*kafka.Conn, error) {
+	if f.conn != nil && (f.to.ID != to.ID || f.to.Incarnation != to.Incarnation) {
+		f.conn.Close()
+	}
+	conn, err := f.redialer.Get(ctx, func(ctx context.Context) (*kafka.Conn, error) {
+		return f.server.dial(ctx, to, kafka.Config{ClientID: from.ID, RequestTimeout: forwardTimeout})
+	})
+	if err != nil {
+		return nil, err
+	}
+	if conn != f.conn {
+		f.conn, f.to, f.from = conn, to, nil
+	}
+	return conn, f.introduce(from)
+}
+
+// dial connects to the server of another gateway.
+func (s *Server) dial(ctx context.Context, to metadata.Member, cfg kafka.Config) (*kafka.Conn, error) {
+	nc, err := port.DialGateway(ctx, s.cfg.Dial, to.Name, to.Address, Protocol) // within port.HandshakeTime
+	if err != nil {
+		return nil, err
+	}
+	return kafka.Open(ctx, nc, int32(to.ID), to.Address, cfg, nil)
+}
+
+// introduce sends the client's user and rights to the coordinator, unless it has them. See authenticateOrIntroduce.
+func (f *forwarder) introduce(from group.Client) (err error) {
+	if f.from != nil && *f.from == from {
+		return nil
+	}
+	req := kmsg.NewPtrSASLAuthenticateRequest()
+	if req.SASLAuthBytes, err = msgpack.Marshal(&from); err == nil {
+		err = f.conn.Start(req, func(kmsg.Response, error) {})
+	}
+	if err == nil {
+		f.from = &from
+	}
+	return err
+}
+
+func hostOf(a net.Addr) string {
+	host, _, err := net.SplitHostPort(a.String())
+	if err != nil {
+		return a.String()
+	}
+	return host
+}
+
+var _ Offsets = (*table.Table)(nil)
+
+// Offsets creates the table with the offsets of consumer groups.
+type Offsets interface {
+	Create(ctx context.Context) error
+}

@@ -1,0 +1,352 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	shape "cistern/bridge/drain/rebatch"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+// Limits of Fetch requests.
+const (
+	fetchPartitionsMax = 4096
+	fetchRequestMax    = fetchPartitionsMax*(metadata.StreamNameMax+64) + 1<<10 // bytes
+	fetchWaitMax       = 30 * time.Second
+	endWait            = time.Second // for other gateways' answers about the end of a log
+)
+
+// fetch answers with committed records, from the replica here or from another gateway. It waits until there are enough.
+func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, respond func(kmsg.Response)) {
+	earlier, written := c.fetched, make(chan struct{})
+	c.fetched = written
+	c.Go(func() {
+		if earlier != nil { // so a client has one response in memory
+			<-earlier
+		}
+		resp := s.answerFetch(ctx, c, s.holderOf(c), req, func() { c.fetchedAt = time.Now(); close(written) })
+		s.count.fetchedBytes.Add(len(resp.records))
+		s.charge(c, true, int64(len(resp.records)))
+		resp.ThrottleMillis = c.throttle.millis()
+		respond(resp)
+	})
+}
+
+// answerFetch returns the response to a request. It calls written when the response has left, or the connection has ended.
+func (s *Server) answerFetch(ctx context.Context, c *client, h share.Holder, req *kmsg.FetchRequest, written func()) *fetchResponse {
+	resp := &fetchResponse{FetchResponse: kmsg.NewFetchResponse(), isCommitted: req.IsolationLevel == 1, release: written}
+	partitions, code := c.fetchSession.update(req)
+	if code != 0 {
+		resp.ErrorCode = code
+		return resp
+	}
+	resp.SessionID = c.fetchSession.id
+	f := &fetch{server: s, client: c, holder: h, bytesMin: int(req.MinBytes), bytesMax: int(req.MaxBytes), version: req.Version}
+	f.open(partitions)
+	isQuick := time.Since(c.fetchedAt) < aheadTime
+	if c.ahead == nil || !f.adopt(<-c.ahead) {
+		f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
+	}
+	writing := make(chan struct{}) // closed when this response has its turn, so that the next read does not delay it
+	if f.isFull && !f.failed && isQuick && s.memory.pool.Used() <= aheadBytesMax {
+		next, offer := f.next(), make(chan *fetch)
+		c.ahead = offer
+		c.Go(func() { next.readAhead(ctx, writing, offer) })
+	}
+	for _, p := range f.all {
+		if req.SessionEpoch <= epochFirst || p.hasChanged() {
+			resp.partitions = append(resp.partitions, p)
+		}
+		p.sentStart, p.sentHighWatermark, p.gotRecords = p.start, p.highWatermark, p.bytes > 0
+		if p.code != 0 {
+			p.sentHighWatermark = -1
+		}
+	}
+	if f.isFull {
+		c.fetchSession.rotate()
+	}
+	if slices.ContainsFunc(f.all, func(p *fetched) bool { return p.code == kerr.UnknownTopicOrPartition.Code }) {
+		c.fetchSession, resp.SessionID = fetchSession{}, 0 // a session keeps no names that a client has made up
+	}
+	if resp.records = f.records; f.records != nil {
+		resp.startWrite = func() (end func()) { defer close(writing); return s.turns.take(f.holder) }
+		resp.release = func() { s.memory.give(f.records, f.memory); written() }
+	}
+	return resp
+}
+
+// fetch is a Fetch request that is being answered.
+type fetch struct {
+	server             *Server
+	client             *client
+	holder             share.Holder
+	all                []*fetched
+	bytesMin, bytesMax int
+	version            int16 // of the request
+
+	records []byte     // of all partitions; nil before the first read
+	memory  *share.Use // of records
+	left    int        // room in records
+	bytes   int        // of records
+	isFull  bool       // some partition has records that don't fit
+	failed  bool       // some partition has an error
+}
+
+// fetched is the response for one partition.
+type fetched struct {
+	*fetchPartition
+	log                  Log // nil after an error
+	code                 int16
+	start, highWatermark int64
+
+	next    int64 // offset of the next record to read
+	records []span
+	bytes   int // of records
+}
+
+// span is a part of fetch.records.
+type span struct{ from, to int }
+
+// hasChanged reports whether an incremental response has the partition.
+func (f *fetched) hasChanged() bool {
+	return f.bytes > 0 || f.code != 0 || f.start != f.sentStart || f.highWatermark != f.sentHighWatermark
+}
+
+// openingsMax is the number of logs that one request opens at once. Those of other gateways may take some seconds.
+const openingsMax = 64
+
+func newOpenings() *errgroup.Group {
+	g := new(errgroup.Group)
+	g.SetLimit(openingsMax)
+	return g
+}
+
+// open finds the logs.
+func (f *fetch) open(partitions []*fetchPartition) {
+	image := f.server.cfg.Image()
+	openings := newOpenings()
+	for _, p := range partitions {
+		x := &fetched{fetchPartition: p, next: p.offset, start: -1, highWatermark: -1}
+		f.all = append(f.all, x)
+		if x.code = checkEpoch(image, p.id, p.epoch); x.code == 0 {
+			openings.Go(func() error {
+				x.log, x.code = f.server.openLog(f.client, p.id)
+				return nil
+			})
+		}
+	}
+	_ = openings.Wait()
+}
+
+// checkEpoch returns an error code if a stream does not exist, or the client knows another leader epoch than this gateway
+// (KIP-320). epoch is -1 if the client knows none.
+func checkEpoch(image *metadata.Image, id metadata.PartitionID, epoch int32) int16 {
+	state := image.Partition(id)
+	switch {
+	case state == nil || metadata.IsReserved(id.Stream):
+		return kerr.UnknownTopicOrPartition.Code
+	case epoch >= 0 && epoch < state.LeaderEpoch:
+		return kerr.FencedLeaderEpoch.Code
+	case epoch > state.LeaderEpoch:
+		return kerr.UnknownLeaderEpoch.Code
+	}
+	return 0
+}
+
+// openLog returns the log of a partition, or an error code. Clients repeat a request after NOT_LEADER_OR_FOLLOWER. Not all
+// do so after other codes.
+func (s *Server) openLog(c *client, id metadata.PartitionID) (Log, int16) {
+	if !s.mayRead(c, id.Stream) {
+		return nil, kerr.TopicAuthorizationFailed.Code
+	}
+	log, err := s.cfg.Logs(id)
+	switch {
+	case errors.Is(err, segstore.ErrUnknownStream):
+		return nil, kerr.UnknownTopicOrPartition.Code
+	case err != nil:
+		s.cfg.Logger.Debug("kafka: no gateway has the log now", "partition", id, "error", err)
+		return nil, kerr.NotLeaderForPartition.Code
+	}
+	return log, 0
+}
+
+// run reads records until there are enough, or the time is over.
+func (f *fetch) run(ctx context.Context, wait time.Duration) {
+	if f.read(ctx); f.isDone() {
+		return
+	}
+	moved := make(chan struct{}, 1)
+	for _, p := range f.all {
+		if p.log != nil {
+			defer p.log.Notify(moved)()
+		}
+	}
+	expired := time.NewTimer(wait)
+	defer expired.Stop()
+	for {
+		if f.read(ctx); f.isDone() {
+			return
+		}
+		select {
+		case <-moved:
+		case <-expired.C:
+			f.checkEnds(ctx)
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (f *fetch) isDone() bool { return f.failed || f.isFull || f.bytes >= f.bytesMin }
+
+func (f *fetch) read(ctx context.Context) {
+	defer f.server.turns.take(f.holder)()
+	for _, p := range f.all {
+		for p.log != nil && f.readNext(ctx, p) {
+		}
+		f.failed = f.failed || p.code != 0
+	}
+}
+
+// readNext reads the next records of a partition. It returns true if it should be called again.
+func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
+	p.highWatermark, p.start = p.log.HighWatermark(), p.log.StartOffset()
+	// A client may know of records that this gateway does not know to be committed. It gets them when it does.
+	if p.next >= p.highWatermark && p.next >= p.start {
+		return false
+	}
+	if !f.server.mayRead(f.client, p.id.Stream) { // the rules may have changed while the request waited
+		p.fail(kerr.TopicAuthorizationFailed)
+		return false
+	}
+	if f.records == nil {
+		size := 0
+		for _, x := range f.all {
+			size = min(size+min(x.bytesMax, responseBytesMax), f.bytesMax, responseBytesMax)
+		}
+		f.records, f.memory = f.server.memory.take(ctx, f.holder, size/3*4, f.client.End) // Read needs some room for other partitions' batches
+		if f.records == nil {
+			return false
+		}
+		f.left = min(f.bytesMax, cap(f.records)/4*3)
+	}
+	room := min(f.left, p.bytesMax-p.bytes)
+	if f.bytes > 0 && room <= 0 {
+		f.isFull = true
+		return false
+	}
+	from := len(f.records)
+	var err error
+	f.records, err = p.log.Read(p.next, f.records, room)
+	f.memory.Resize(int64(cap(f.records)))
+	lost, isLost := errors.AsType[*segstore.CorruptError](err)
+	switch {
+	case isLost: // other gateways have looked for the records, and logged it
+		f.records = batch.AppendEmpty(f.records, p.next, max(p.next, min(lost.LastOffset, p.highWatermark-1)))
+	case errors.Is(err, segstore.ErrOffsetOutOfRange):
+		if p.start = p.log.StartOffset(); p.next < p.start {
+			p.fail(kerr.OffsetOutOfRange)
+		}
+		return false
+	case err != nil:
+		f.server.cfg.Logger.Debug("kafka: records can't be read now", "partition", p.id, "offset", p.next, "error", err)
+		p.fail(kerr.NotLeaderForPartition)
+		return false
+	}
+	n := len(f.records) - from
+	if n == 0 {
+		return false
+	}
+	if !f.convert(p, from, room) {
+		return false
+	}
+	n = len(f.records) - from
+	p.records, p.bytes = append(p.records, span{from, from + n}), p.bytes+n
+	f.left, f.bytes = f.left-n, f.bytes+n
+	if isLost || 2*n < room { // Read may stop at the end of a segment
+		return true
+	}
+	f.isFull = f.isFull || p.next < p.highWatermark
+	return false
+}
+
+// convert changes the batches in f.records[from:] to a form that the client reads, and moves p.next behind them. It returns
+// false if a batch can't be decoded.
+func (f *fetch) convert(p *fetched, from, room int) bool {
+	first, batches := p.next, f.records[from:]
+	p.next = f.server.correct(batches, first)
+	switch {
+	case f.version < fetchBatchVersion:
+		set, next, err := messageSet(batches, first, room)
+		f.records, p.next = append(f.records[:from], set...), next
+		if err != nil && len(set) == 0 {
+			p.fail(kerr.CorruptMessage)
+			return false
+		}
+	case f.version < fetchZstdVersion:
+		f.records = append(f.records[:from], f.server.replaceZstd(batches)...)
+	}
+	f.memory.Resize(int64(cap(f.records)))
+	return true
+}
+
+func (f *fetched) fail(err *kerr.Error) { f.code, f.log = err.Code, nil }
+
+// correct corrects the times of records that were stored before the clock was set, as the drain does. It returns the
+// offset behind the batches.
+func (s *Server) correct(batches []byte, next int64) int64 {
+	for len(batches) > 0 {
+		h, err := batch.ParseHeader(batches)
+		if err != nil || h.Size() > len(batches) {
+			break // the client will notice
+		}
+		if h.ClockUnset() {
+			s.cfg.Shaper.Correct(batches[:h.Size()])
+		}
+		next, batches = h.NextOffset(), batches[h.Size():]
+	}
+	return next
+}
+
+// fetchZstdVersion is the first version of Fetch whose clients read zstd (KIP-110). kafka-python uses an older one.
+const fetchZstdVersion = 10
+
+// replaceZstd returns batches with gzip instead of zstd. It keeps batches that can't be decoded: the client will notice.
+func (s *Server) replaceZstd(batches []byte) (out []byte) {
+	for len(batches) > 0 {
+		one, rest, err := batch.Next(batches)
+		if err != nil {
+			return append(out, batches...)
+		}
+		if h, _ := batch.ParseHeader(one); h.Codec() == metadata.CodecZstd {
+			if p, err := s.cfg.Shaper.Next(one, nil, shape.Options{Codecs: []metadata.Codec{metadata.CodecGzip}}); err == nil {
+				one = p.Bytes
+				batch.Stamp(one, h.BaseOffset, h.LeaderEpoch)
+			}
+		}
+		out, batches = append(out, one...), rest
+	}
+	return out
+}
+
+// checkEnds refuses offsets behind the end of a log, so that the client notices that records are missing after an unclean
+// election. A client may be ahead of this gateway: if it is not certain that no replica has the records, it waits.
+func (f *fetch) checkEnds(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, endWait)
+	defer cancel()
+	for _, p := range f.all {
+		if p.log != nil && p.next > p.highWatermark && p.log.EndsBefore(ctx, p.next) {
+			p.fail(kerr.OffsetOutOfRange)
+		}
+	}
+}

@@ -1,0 +1,405 @@
+package broker
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/bridge/kafka"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/netutil/admission"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
+	port "cistern/gossip/transport"
+)
+
+// Limits before the login.
+const (
+	strangersMax  = 128              // connections of clients that have not logged in
+	loginTime     = time.Minute      // from the start of a connection to the end of the login
+	saslBytesMax  = 4 << 10          // size of a request before the login
+	failureRate   = 5                // failed logins per second from one address (IPv6: /64)
+	failureBurst  = 100              // failed logins at once
+	failureLinger = 2 * time.Second  // a refused client has this time to read the reason
+	passwordTime  = 50 * time.Second // for the check of a password, which waits for others
+)
+
+// Authenticator has the users of the gateway, which are those of MQTT clients.
+type Authenticator interface {
+	mqtt.Authenticator
+	// SCRAM returns the keys of a user. An unknown user has a salt and iterations, too.
+	SCRAM(user string) SCRAMKeys
+}
+
+// Problems collects the reasons why clients are refused, for the operator.
+type Problems interface {
+	Report(mqtt.Problem)
+	// Recovered removes the problems of a client that has now logged in.
+	Recovered(client, user, address string)
+}
+
+// identity is the user of a connection.
+type identity struct {
+	user      string      // "" without a name
+	rights    mqtt.Rights // nil if every client may use every topic
+	certified bool        // the name is that in the client's certificate
+}
+
+// login is the state of a client's login.
+type login struct {
+	who       atomic.Pointer[identity] // nil before the login
+	slot      *admission.Conn
+	mechanism string         // after SaslHandshake
+	scram     *scramExchange // after the first message of SCRAM
+	isBusy    atomic.Bool    // a message is being checked, or was wrong
+
+	given  mqtt.Login // during the login
+	mu     sync.Mutex // guards proofs
+	proofs mqtt.Login // after the login
+}
+
+// opened counts a new connection. It returns nil if its address is refused.
+func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
+	c := &client{ServerConn: conn, isPeer: port.PeerName(conn.NetConn()) != ""}
+	conn.State = c
+	if c.isPeer { // it has the site's key
+		c.login.who.Store(&identity{})
+		return func(error) {}
+	}
+	if !s.failures.Allows(c.address(), time.Now()) {
+		s.report(c, mqtt.DevicesLimited, "", fmt.Sprintf("more than %d logins of Kafka clients a second fail", failureRate))
+		return nil
+	}
+	slot := s.table.Add(c.address(), conn.End)
+	c.login.slot = slot
+	if s.certs != nil {
+		peer := s.certs.NewPeer()
+		c.login.given.Peer = &peer
+	}
+	s.logins.Store(c, nil)
+	late := time.AfterFunc(loginTime, func() {
+		if c.login.who.Load() == nil {
+			conn.End()
+		}
+	})
+	return func(err error) {
+		late.Stop()
+		s.logins.Delete(c)
+		slot.Remove()
+		unsupported, ok := errors.AsType[*kafka.UnsupportedError](err)
+		switch {
+		case ok && (c.hasRequest || unsupported.Supported != nil && c.ClientID() != ""): // bytes of another protocol have no client id
+			s.reportUnsupported(c, unsupported)
+		case !c.hasRequest:
+			s.reportStranger(c, err)
+		}
+	}
+}
+
+// reportUnsupported reports a request that has ended its connection. The client only sees EOF.
+func (s *Server) reportUnsupported(c *client, err *kafka.UnsupportedError) {
+	s.count.refused.Inc()
+	if s.cfg.Problems != nil {
+		s.cfg.Problems.Report(mqtt.Problem{Kind: mqtt.KafkaRequestRefused, Client: c.ClientID(), User: s.holderOf(c).User, Address: c.address().String(), Reason: err.Error()})
+	}
+}
+
+// reportStranger reports a connection that has ended before its first request, unless the client or the network ended it.
+func (s *Server) reportStranger(c *client, err error) {
+	reason := ""
+	switch {
+	case errors.Is(err, kafka.ErrProtocol) && s.certs == nil:
+		reason = "it does not speak Kafka, or uses TLS, which this listener does not (cert_file in [kafka])"
+	case errors.Is(err, kafka.ErrProtocol):
+		reason = "it does not speak Kafka"
+	case s.certs != nil && err != nil && !errors.Is(err, net.ErrClosed):
+		reason = mqtt.HandshakeProblem(err, s.certs)
+	}
+	if reason != "" {
+		s.report(c, mqtt.DevicesRefused, "", "at the port for Kafka clients: "+reason)
+	}
+}
+
+// admit refuses all requests before the login but those for it. After the login it applies the user's quota.
+func (s *Server) admit(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key, size int64) error {
+	c := conn.State.(*client)
+	if !c.hasRequest && !c.isPeer {
+		c.hasRequest = true
+		if err := s.identify(c); err != nil {
+			return err
+		}
+	}
+	if c.login.who.Load() != nil {
+		s.count.request(key, size)
+		s.meter(ctx, c, key, size)
+		return nil
+	}
+	isLogin := key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
+	if isLogin && size <= saslBytesMax {
+		return nil
+	}
+	s.failures.Add(c.address(), time.Now())
+	s.report(c, mqtt.DevicesRefused, "", "a Kafka client does not log in, and this listener needs a user (security.protocol=SASL_PLAINTEXT, or SASL_SSL with TLS)")
+	return fmt.Errorf("%w: %s before the login", kafka.ErrProtocol, key.Name())
+}
+
+// identify logs a client in that needs no password: it has a certificate, or needs no user.
+func (s *Server) identify(c *client) error {
+	if encrypted, ok := c.NetConn().(*tls.Conn); ok {
+		state := encrypted.ConnectionState()
+		user, err := s.cfg.Listener.User(&state)
+		if err != nil {
+			s.report(c, mqtt.DevicesRefused, "", err.Error())
+			return err
+		}
+		c.login.given.Peer.Chain = state.PeerCertificates
+		c.login.given.UseCertificate(user)
+		if err := c.login.accept(s.cfg.Accounts); err != nil {
+			s.report(c, mqtt.DevicesRefused, user, "a Kafka client: "+err.Error())
+			return err
+		}
+		if user != "" {
+			s.logIn(c, user, true)
+			return nil
+		}
+	}
+	if s.cfg.Listener.Anonymous || s.cfg.Auth == nil && admission.IsLoopback(s.ln.Addr().String()) {
+		s.logIn(c, "", false)
+	}
+	return nil
+}
+
+// logIn sets the user of a connection.
+func (s *Server) logIn(c *client, user string, certified bool) {
+	who := &identity{user: user, certified: certified}
+	if s.cfg.Access != nil {
+		who.rights = s.cfg.Access.Rights(user, "")
+	}
+	c.login.who.Store(who)
+	s.count.connects.Inc()
+	if !c.login.slot.LogIn(s.holderOf(c).User, false) {
+		c.End()
+	}
+	if s.cfg.Problems != nil {
+		s.cfg.Problems.Recovered("", user, c.address().String())
+	}
+}
+
+// accept makes the proofs that the client has given so far its login. It returns an error if they are no longer valid.
+func (l *login) accept(accounts mqtt.Accounts) error {
+	l.mu.Lock()
+	l.proofs = l.given
+	l.mu.Unlock()
+	return l.checkValid(accounts)
+}
+
+// checkValid returns an error if the user, the password or the certificate is no longer valid.
+func (l *login) checkValid(accounts mqtt.Accounts) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.proofs.Check(accounts)
+}
+
+// watchLogins ends connections whose login is no longer valid, until ctx ends.
+func (s *Server) watchLogins(ctx context.Context) {
+	tick := retry.NewTicker(mqtt.LoginInterval)
+	defer tick.Stop()
+	for retry.Await(ctx, tick.C) == nil {
+		for key := range s.logins.Range {
+			c := key.(*client)
+			who := c.login.who.Load()
+			if who == nil {
+				continue
+			}
+			if err := c.login.checkValid(s.cfg.Accounts); err != nil {
+				s.logins.Delete(c)
+				s.report(c, mqtt.AccessEnded, who.user, "a Kafka client is disconnected, since "+err.Error())
+				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "why", err)
+				c.End()
+			}
+		}
+	}
+}
+
+// mechanisms returns the SASL mechanisms. Without users every name is accepted, which SCRAM can't do.
+func (s *Server) mechanisms() []string {
+	if s.cfg.Auth == nil {
+		return []string{kafka.Plain}
+	}
+	return []string{kafka.Plain, kafka.ScramSHA512}
+}
+
+func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHandshakeRequest, respond func(kmsg.Response)) {
+	resp := req.ResponseKind().(*kmsg.SASLHandshakeResponse)
+	who := c.login.who.Load()
+	switch {
+	case c.isPeer || c.login.mechanism != "" || who != nil && (who.certified || who.user != ""):
+		resp.ErrorCode = kerr.IllegalSaslState.Code
+	case !slices.Contains(s.mechanisms(), req.Mechanism):
+		resp.ErrorCode, resp.SupportedMechanisms = kerr.UnsupportedSaslMechanism.Code, s.mechanisms()
+		s.report(c, mqtt.DevicesRefused, "", fmt.Sprintf("a Kafka client wants the SASL mechanism %.20q; it can use %s", req.Mechanism, strings.Join(s.mechanisms(), " or ")))
+	default:
+		resp.SupportedMechanisms = s.mechanisms()
+		c.login.mechanism = req.Mechanism
+		if req.Version == 0 {
+			c.Raw = func(ctx context.Context, message []byte) ([]byte, error) {
+				answer, isDone, err := s.authenticate(ctx, c, message)
+				if isDone {
+					c.Raw = nil
+				}
+				return answer, err
+			}
+		}
+	}
+	respond(resp)
+}
+
+func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
+	resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
+	if c.login.mechanism == "" || !c.login.isBusy.CompareAndSwap(false, true) {
+		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, new("SaslHandshake comes first, and one message at a time")
+		respond(resp)
+		return
+	}
+	c.Go(func() {
+		answer, isDone, err := s.authenticate(ctx, c, req.SASLAuthBytes)
+		if err != nil {
+			resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new(err.Error())
+			respond(resp)
+			if retry.Sleep(ctx, failureLinger) == nil {
+				c.End()
+			}
+			return
+		}
+		resp.SASLAuthBytes = answer
+		c.login.isBusy.Store(isDone) // a client logs in once
+		respond(resp)
+	})
+}
+
+// errBadLogin does not tell strangers which users exist.
+var errBadLogin = errors.New("unknown user or wrong password")
+
+// authenticate answers one SASL message. It may block until a password is checked. After the last message isDone is true.
+func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (answer []byte, isDone bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, passwordTime)
+	defer cancel()
+	user, reason := "", ""
+	if c.login.mechanism == kafka.Plain {
+		user, err = s.checkPlain(ctx, c, message)
+		isDone = err == nil
+	} else {
+		answer, isDone, err = s.exchange(c, message)
+		if c.login.scram != nil {
+			user = c.login.scram.user
+		}
+		reason = ". If the password is right, use PLAIN: SCRAM needs its own keys, which `cistern user add` stores when the password is set again, without --generate"
+	}
+	if err == nil && isDone && c.login.accept(s.cfg.Accounts) != nil { // the user has changed during the login
+		err = errBadLogin
+	}
+	if err == nil && isDone {
+		s.logIn(c, user, false)
+	}
+	if err == nil || ctx.Err() != nil {
+		return answer, isDone, err
+	}
+	s.failures.Add(c.address(), time.Now())
+	s.report(c, mqtt.DevicesRefused, user, "a Kafka client: "+err.Error()+reason)
+	if errors.Is(err, mqtt.ErrBadCredentials) {
+		err = errBadLogin // without the name of the password file
+	}
+	return nil, false, err
+}
+
+// checkPlain checks the message of PLAIN: authorization identity, user and password, separated by zero bytes.
+func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (user string, err error) {
+	fields := bytes.Split(message, []byte{0})
+	if len(fields) != 3 || len(fields[1]) == 0 || len(fields[0]) > 0 && !bytes.Equal(fields[0], fields[1]) {
+		return "", errors.New("malformed message of SASL PLAIN")
+	}
+	user = string(fields[1])
+	var auth mqtt.Authenticator
+	if s.cfg.Auth != nil {
+		auth = s.cfg.Auth
+	} else if s.cfg.LateAuth != nil {
+		auth = s.cfg.LateAuth()
+	}
+	if auth == nil {
+		return user, nil
+	}
+	c.login.given.UsePassword(s.cfg.Accounts, user)
+	return user, auth.Authenticate(ctx, c.address(), user, fields[2])
+}
+
+// exchange answers a message of SCRAM.
+func (s *Server) exchange(c *client, message []byte) (answer []byte, isDone bool, err error) {
+	l := &c.login
+	if l.scram == nil {
+		l.scram = &scramExchange{}
+		answer, err = l.scram.first(message, func(user string) SCRAMKeys {
+			l.given.UsePassword(s.cfg.Accounts, user)
+			return s.cfg.Auth.SCRAM(user)
+		})
+		return answer, false, err
+	}
+	answer, ok, err := l.scram.final(message)
+	if err == nil && !ok {
+		err = errBadLogin
+	}
+	return answer, ok, err
+}
+
+// Warnings returns the problems of the listener's certificate.
+func (s *Server) Warnings() []mqtt.Problem {
+	if s.certs == nil {
+		return nil
+	}
+	return mqtt.CertificateProblems(s.cfg.Listener.Address, s.certs, time.Now())
+}
+
+// report counts a refused client, and reports it to the operator.
+func (s *Server) report(c *client, kind, user, reason string) {
+	s.count.refused.Inc()
+	if s.cfg.Problems != nil {
+		s.cfg.Problems.Report(mqtt.Problem{Kind: kind, User: user, Address: c.address().String(), Reason: reason})
+	}
+}
+
+// reportShortage is the share.Limit.Report of all limits of the server.
+func (s *Server) reportShortage(shortage share.Shortage) {
+	if s.cfg.Problems != nil {
+		s.cfg.Problems.Report(mqtt.ShareProblem(shortage))
+	}
+}
+
+// holderOf returns the holder of a client.
+func (s *Server) holderOf(c *client) share.Holder {
+	return share.HolderOf(s.provenUser(c), c.address())
+}
+
+// provenUser returns the user of a client, or "". Without users, a name proves nothing unless it is in a certificate.
+func (s *Server) provenUser(c *client) string {
+	if who := c.login.who.Load(); who != nil && (who.certified || s.cfg.Auth != nil) {
+		return who.user
+	}
+	return ""
+}
+
+// address returns the client's IP address.
+func (c *client) address() netip.Addr {
+	a, _ := netip.ParseAddrPort(c.NetConn().RemoteAddr().String())
+	return a.Addr().Unmap()
+}

@@ -1,0 +1,79 @@
+package broker
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	share "cistern/gossip/base/quota"
+)
+
+// Clients that don't read their responses get smaller and smaller shares. They never block the others.
+func TestRecordMemoryIsShared(t *testing.T) {
+	m := newRecordMemory(nil)
+	taken := map[*share.Use][]byte{}
+	for range connsMax {
+		b, use := m.take(context.Background(), share.Holder{}, responseBytesMax, nil)
+		if len(b) != 0 || cap(b) < responseBytesMin || len(taken) == 0 && cap(b) != responseBytesMax {
+			t.Fatalf("client %d got %d bytes", len(taken), cap(b))
+		}
+		taken[use] = b
+	}
+	if m.pool.Used() > recordsBytesMax {
+		t.Errorf("%d clients use %d bytes, want at most %d", connsMax, m.pool.Used(), recordsBytesMax)
+	}
+	for use, b := range taken {
+		m.give(b, use)
+	}
+	if m.pool.Used() != 0 {
+		t.Errorf("%d bytes are in use, want none", m.pool.Used())
+	}
+}
+
+// If very large batches use all memory, further responses wait.
+func TestRecordMemoryIsLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newRecordMemory(nil)
+		large, use := m.take(t.Context(), share.Holder{}, 1, nil)
+		use.Resize(recordsBytesMax)
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if b, _ := m.take(ctx, share.Holder{}, 1, nil); b != nil {
+			t.Error("a client whose connection has ended got memory")
+		}
+		got := make(chan []byte, 1)
+		go func() { b, _ := m.take(t.Context(), share.Holder{}, 1, nil); got <- b }()
+		if synctest.Wait(); len(got) > 0 {
+			t.Error("a response got memory beyond the limit")
+		}
+		m.give(large, use)
+		if b := <-got; cap(b) != responseBytesMin {
+			t.Errorf("got %d bytes, want %d", cap(b), responseBytesMin)
+		}
+	})
+}
+
+// If clients don't read very large batches, their connections are ended, and others get their records.
+func TestRecordMemoryEndsSlowClients(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newRecordMemory(nil)
+		var slow []int
+		var uses [2]*share.Use
+		for i := range uses {
+			time.Sleep(time.Millisecond)
+			_, uses[i] = m.take(t.Context(), share.Holder{}, 1, func() {
+				slow = append(slow, i)
+				go uses[i].Release()
+			})
+			uses[i].Resize(recordsBytesMax / 2)
+		}
+		start := time.Now()
+		if b, _ := m.take(t.Context(), share.Holder{}, 1, nil); b == nil || len(slow) != 1 || slow[0] != 0 {
+			t.Errorf("got %d bytes after the connections %v have ended, want some after that of the first", cap(b), slow)
+		}
+		if d := time.Since(start); d != readTime {
+			t.Errorf("waited %v, want %v", d, readTime)
+		}
+	})
+}

@@ -1,0 +1,158 @@
+package broker
+
+import (
+	"context"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/bridge/kafka/group"
+	"cistern/bridge/netutil/admission"
+	"cistern/gossip/metadata"
+)
+
+// topicsMax bounds the topics of a request.
+const topicsMax = metadata.StreamsMax
+
+// metadata answers with the gateways, streams and leaders of the site.
+func (s *Server) metadata(_ context.Context, c *client, req *kmsg.MetadataRequest, respond func(kmsg.Response)) {
+	image := s.cfg.Image()
+	v := s.view(c, image)
+	resp := req.ResponseKind().(*kmsg.MetadataResponse)
+	resp.ClusterID, resp.ControllerID, resp.Brokers = &image.Site, int32(v.self), v.brokers(image)
+	for _, name := range s.requestedTopics(c, req, image) {
+		resp.Topics = append(resp.Topics, v.topic(name, image.Streams[name]))
+	}
+	respond(resp)
+}
+
+// requestedTopics returns the names in a request, or all streams if it asks for all: with null, and in version 0 with
+// an empty list.
+func (s *Server) requestedTopics(c *client, req *kmsg.MetadataRequest, image *metadata.Image) (names []string) {
+	if req.Topics == nil || req.Version == 0 && len(req.Topics) == 0 {
+		return s.visibleStreams(c, image)
+	}
+	for _, t := range req.Topics {
+		if t.Topic == nil {
+			names = append(names, "") // requested by its id, which needs a later version
+			continue
+		}
+		names = append(names, *t.Topic)
+	}
+	return group.Distinct(names)
+}
+
+// visibleStreams returns the names of the streams that the client may read, sorted.
+func (s *Server) visibleStreams(c *client, image *metadata.Image) (names []string) {
+	for name := range image.Streams {
+		if s.mayRead(c, name) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// view is the site as one client can reach it.
+type view struct {
+	self      metadata.NodeID
+	addresses map[metadata.NodeID]address // of the gateways that the client can reach
+}
+
+type address struct {
+	host string
+	port int32
+}
+
+// view returns the site for a client. A client on a loopback address may be at the other end of a tunnel. So its view has only
+// this gateway, unless the whole site runs on one computer.
+func (s *Server) view(c *client, image *metadata.Image) *view {
+	v := &view{self: s.cfg.Self(), addresses: map[metadata.NodeID]address{}}
+	isLocal := admission.IsLoopback(c.NetConn().LocalAddr().String())
+	for id, m := range image.Members {
+		if a, ok := parseAddress(m.Kafka); ok && !m.Fenced && (admission.IsLoopback(m.Address) || !isLocal && !admission.IsLoopback(m.Kafka)) {
+			v.addresses[id] = a
+		}
+	}
+	connected, _ := parseAddress(c.NetConn().LocalAddr().String())
+	if _, ok := v.addresses[v.self]; !ok || s.cfg.Listener.Advertise == "" && connected.host != s.cfg.Floating.String() {
+		v.addresses[v.self] = connected
+	}
+	return v
+}
+
+// brokers returns the gateways for a Metadata response.
+func (v *view) brokers(image *metadata.Image) (all []kmsg.MetadataResponseBroker) {
+	for _, id := range slices.Sorted(maps.Keys(v.addresses)) {
+		b := kmsg.MetadataResponseBroker{NodeID: int32(id), Host: v.addresses[id].host, Port: v.addresses[id].port}
+		if zone := image.Members[id].Zone; zone != "" {
+			b.Rack = &zone
+		}
+		all = append(all, b)
+	}
+	return all
+}
+
+// leader returns the gateway to which the client sends requests for a partition.
+func (v *view) leader(p *metadata.PartitionState) metadata.NodeID {
+	if _, ok := v.addresses[p.Leader]; ok {
+		return p.Leader
+	}
+	return v.self
+}
+
+// topic returns a stream for a Metadata response. stream is nil if the site has no stream of this name.
+func (v *view) topic(name string, stream *metadata.StreamState) kmsg.MetadataResponseTopic {
+	t := kmsg.NewMetadataResponseTopic()
+	t.Topic = &name
+	if stream == nil || metadata.IsReserved(name) {
+		t.ErrorCode = kerr.UnknownTopicOrPartition.Code
+		return t
+	}
+	for i := range stream.Partitions {
+		state := &stream.Partitions[i]
+		p := kmsg.NewMetadataResponseTopicPartition()
+		p.Partition, p.Leader, p.LeaderEpoch = int32(i), int32(v.leader(state)), state.LeaderEpoch
+		p.Replicas, p.ISR = nodeIDs(state.Replicas), nodeIDs(state.ISR)
+		t.Partitions = append(t.Partitions, p)
+	}
+	return t
+}
+
+func nodeIDs(nodes []metadata.NodeID) []int32 {
+	ids := make([]int32, len(nodes))
+	for i, n := range nodes {
+		ids[i] = int32(n)
+	}
+	return ids
+}
+
+// AdvertisedAddress returns the address of a listener for clients on other machines, for metadata.Member. site is the
+// gateway's address for other gateways.
+func (l Listener) AdvertisedAddress(site string) string {
+	host, port, err := net.SplitHostPort(l.Address)
+	if err != nil {
+		return ""
+	}
+	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
+		host, _, _ = net.SplitHostPort(site)
+	}
+	if l.Advertise != "" {
+		host = l.Advertise
+		if h, p, err := net.SplitHostPort(l.Advertise); err == nil {
+			host, port = h, p
+		}
+	}
+	return net.JoinHostPort(host, port)
+}
+
+func parseAddress(hostPort string) (a address, ok bool) {
+	host, text, err := net.SplitHostPort(hostPort)
+	port, portErr := strconv.ParseUint(text, 10, 16)
+	return address{host, int32(port)}, err == nil && portErr == nil
+}

@@ -1,0 +1,205 @@
+package broker
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"cistern/bridge/kafka"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/replica"
+)
+
+const (
+	recordsVersion = 3               // the first version of Produce with record batches
+	zstdVersion    = 7               // the first version of Produce with zstd
+	timestampMax   = 253402300799999 // ms since 1970: the end of the year 9999
+)
+
+// publisher has the rights of a client.
+type publisher interface {
+	MayPublish(topic string) bool
+}
+
+// batchCheck checks the batches of one Produce request.
+type batchCheck struct {
+	version int16
+	rights  publisher    // nil: it may publish to every topic
+	routes  []mqtt.Route // nil without rights
+	user    string       // "" without one
+	site    string       // Config.Site
+
+	allowed string      // the last topic that rights have allowed
+	routed  routedTopic // the last one that checkStream has allowed
+}
+
+type routedTopic struct{ stream, topic string }
+
+func refuse(code *kerr.Error, format string, args ...any) error {
+	return &kafka.Refusal{Err: code, Message: fmt.Sprintf(format, args...)}
+}
+
+// validate returns an error if a batch must not be stored. Brokers of Kafka check the same: an invalid batch would be
+// refused by the centre later, and block all batches behind it. check then writes the producer id for the leader into the
+// header, and the latest timestamp, which some clients don't set.
+func (c *batchCheck) validate(stream string, b []byte) error {
+	switch {
+	case c.version < recordsVersion:
+		return refuse(kerr.UnsupportedForMessageFormat, "the record format of Kafka 0.10 and older is not supported")
+	case len(b) == 0:
+		return refuse(kerr.InvalidRecord, "the request has no batch for this partition")
+	case len(b) > metadata.ClientBatchBytesMax:
+		return refuse(kerr.MessageTooLarge, "the batch has %d bytes, at most %d are allowed", len(b), metadata.ClientBatchBytesMax)
+	}
+	h, err := batch.Verify(b)
+	if err == nil {
+		err = h.CheckProduced()
+	}
+	if errors.Is(err, batch.ErrChecksum) {
+		return refuse(kerr.CorruptMessage, "%v", err)
+	}
+	if err != nil {
+		return refuse(kerr.InvalidRecord, "%v", err)
+	}
+	if err := c.checkHeader(&h); err != nil {
+		return err
+	}
+	latest, err := c.checkRecords(stream, &h, b)
+	if err != nil {
+		return err
+	}
+	return c.number(b, h.Producer, latest)
+}
+
+func (c *batchCheck) checkHeader(h *batch.Header) error {
+	switch {
+	case h.Transactional():
+		return refuse(kerr.InvalidRecord, "transactions are not supported")
+	case h.LogAppendTime():
+		return refuse(kerr.InvalidTimestamp, "only brokers may set the timestamp type LogAppendTime")
+	case h.ClockUnset():
+		return refuse(kerr.InvalidRecord, "unknown attributes %#x", uint16(h.Attributes))
+	case h.Codec() == metadata.CodecZstd && c.version < zstdVersion:
+		return refuse(kerr.UnsupportedCompressionType, "zstd needs version %d of the request", zstdVersion)
+	case h.BaseTimestamp < -1 || h.BaseTimestamp > timestampMax:
+		return refuse(kerr.InvalidTimestamp, "the base timestamp is %d", h.BaseTimestamp)
+	case h.Producer.ID < 0:
+		return nil
+	case !replica.IsClientID(h.Producer.ID) || h.Producer.Epoch < 0:
+		return refuse(kerr.InvalidProducerIDMapping, "the producer id %d was not assigned by InitProducerId", h.Producer.ID)
+	case h.Producer.Sequence < 0:
+		return refuse(kerr.InvalidRecord, "the base sequence is %d", h.Producer.Sequence)
+	}
+	return nil
+}
+
+// sections has buffers for decompressed records.
+var sections = sync.Pool{New: func() any { return new([]byte) }}
+
+// checkRecords decodes the records, and returns the latest timestamp.
+func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (latest int64, err error) {
+	latest = h.BaseTimestamp
+	buf := sections.Get().(*[]byte)
+	defer sections.Put(buf)
+	for r, err := range batch.RecordsIn(buf, b, batch.BuilderBytesMax) {
+		switch {
+		case errors.Is(err, batch.ErrTooLarge):
+			return 0, refuse(kerr.MessageTooLarge, "%v", err)
+		case err != nil:
+			return 0, refuse(kerr.InvalidRecord, "%v", err)
+		case r.Timestamp < -1 || r.Timestamp > timestampMax:
+			return 0, refuse(kerr.InvalidTimestamp, "the timestamp of record %d is %d", r.Offset-h.BaseOffset, r.Timestamp)
+		case message.IsNumbered(&r):
+			return 0, refuse(kerr.InvalidRecord, "record %d has the headers mqtt.client and mqtt.id: they mark messages that an MQTT client has published, which it may send again", r.Offset-h.BaseOffset)
+		}
+		latest = max(latest, r.Timestamp)
+		if err := c.checkNames(stream, &r); err != nil {
+			return 0, err
+		}
+	}
+	return latest, nil
+}
+
+// checkNames returns an error if a record claims to be from another publisher. Readers take the key for its topic, or the
+// first header mqtt.topic, or the last one. So the client needs the right to each of them.
+func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
+	if message.IsRetained(r) && bytes.HasPrefix(message.TopicBytes(r), []byte("$")) {
+		return refuse(kerr.InvalidRecord, "only gateways retain messages whose topic begins with $")
+	}
+	hasTopic := false
+	for i := range r.Headers {
+		h := &r.Headers[i]
+		if message.IsGatewayHeader(h, c.site) && (c.rights == nil || !c.rights.MayPublish(mirrorTopic)) {
+			return refuse(kerr.InvalidRecord, "only gateways set the header %.64q: leave it out, or allow the user `topic write %s` in acl_file", h.Key, mirrorTopic)
+		}
+		if h.Key != message.HeaderTopic {
+			continue
+		}
+		hasTopic = true
+		if err := cmp.Or(c.checkTopic(stream, h.Value), c.checkStream(stream, h.Value)); err != nil {
+			return err
+		}
+	}
+	switch {
+	case !hasTopic:
+		return cmp.Or(c.checkTopic(stream, r.Key), c.checkStream(stream, r.Key))
+	case len(r.Key) > 0:
+		return c.checkTopic(stream, r.Key)
+	}
+	return nil
+}
+
+// checkStream returns an error unless the client may write a record with a topic into a stream: the routes send the topic there,
+// or the client may publish to the name of the stream. Otherwise the right to one topic would let it fill any stream, such as
+// one with a higher priority or another destination.
+func (c *batchCheck) checkStream(stream string, topic []byte) error {
+	if c.rights == nil || stream == c.routed.stream && string(topic) == c.routed.topic {
+		return nil
+	}
+	name := string(topic)
+	i := slices.IndexFunc(c.routes, func(r mqtt.Route) bool { return packet.Match(r.Filter, name) })
+	isRouted := i >= 0 && c.routes[i].Stream == stream
+	if !isRouted && !c.rights.MayPublish(stream) {
+		return refuse(kerr.TopicAuthorizationFailed, "no route sends %.200q to the stream %q: write to the stream of its route, or allow the user `topic write %s` in acl_file", name, stream, stream)
+	}
+	c.routed = routedTopic{stream, name}
+	return nil
+}
+
+// checkTopic returns an error unless the client may publish to a topic. An empty one counts as the name of the stream.
+func (c *batchCheck) checkTopic(stream string, topic []byte) error {
+	if c.rights == nil || len(topic) > 0 && string(topic) == c.allowed {
+		return nil
+	}
+	name := cmp.Or(string(topic), stream)
+	if !c.rights.MayPublish(name) {
+		return refuse(kerr.TopicAuthorizationFailed, "the user may not publish to %.200q", name)
+	}
+	c.allowed = name
+	return nil
+}
+
+// number writes the producer id under which a batch is stored, and its latest timestamp.
+func (c *batchCheck) number(b []byte, p batch.Producer, latest int64) error {
+	if p.ID < 0 {
+		p = batch.NoProducer
+	} else {
+		p.ID = replica.ClientProducerID(c.user, p.ID, p.Epoch)
+	}
+	var buf [batch.HeaderLen]byte
+	header, err := batch.Rewrite{LeaderEpoch: -1, Producer: p, MaxTimestamp: &latest}.AppendHeader(buf[:0], b)
+	if err != nil {
+		return refuse(kerr.InvalidRecord, "%v", err)
+	}
+	copy(b, header)
+	return nil
+}

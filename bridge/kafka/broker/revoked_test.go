@@ -1,0 +1,89 @@
+package broker
+
+import (
+	"crypto/tls"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/certs/certstest"
+	"cistern/bridge/mqtt"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+)
+
+// A connection ends when its user, its password or its certificate goes. Those of other users stay.
+func TestConnectionEndsWithItsLogin(t *testing.T) {
+	t.Parallel()
+	var accounts sync.Map
+	a, seen := certstest.New(t, "authority"), &problems{}
+	c := Config{Auth: passwords{"plain": "x", "scram": "x", "other": "x"}, Problems: seen, Accounts: func(user string) mqtt.Account {
+		account, _ := accounts.LoadOrStore(user, mqtt.Account{Password: 1})
+		return account.(mqtt.Account)
+	}}
+	c.Listener.Server = certs.Server{CAFile: a.File, CRLFile: a.Revoke(), ClientCertificate: certs.Optional}
+	c.Listener.CertFile, c.Listener.KeyFile = a.Issue("gateway")
+	s, address := serve(t, c)
+	pairOf := func(name string) tls.Certificate {
+		cert, key := a.Issue(name)
+		return certstest.Load(t, cert, key)
+	}
+	with := func(pairs ...tls.Certificate) kgo.Opt {
+		return kgo.DialTLSConfig(&tls.Config{RootCAs: a.Pool, Certificates: pairs})
+	}
+	revoked, removed := pairOf("revoked"), pairOf("removed")
+	for _, options := range [][]kgo.Opt{
+		{with(revoked)}, {with(removed)},
+		{with(), kgo.SASL(plain.Auth{User: "plain", Pass: "x"}.AsMechanism())},
+		{with(), kgo.SASL(scram.Auth{User: "scram", Pass: "x"}.AsSha512Mechanism())},
+		{with(), kgo.SASL(plain.Auth{User: "other", Pass: "x"}.AsMechanism())},
+	} {
+		if _, err := newKafkaClient(t, address, options...).SeedBrokers()[0].Request(await.Context(t), kmsg.NewPtrApiVersionsRequest()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	a.Revoke(revoked)
+	accounts.Store("removed", mqtt.Account{IsRemoved: true})
+	accounts.Store("plain", mqtt.Account{})
+	accounts.Store("scram", mqtt.Account{Password: 2})
+	await.True(t, func() bool { return s.Clients() == 1 }, "the end of all connections but one")
+	if _, err := topics(t, address, with(removed)); err == nil {
+		t.Error("the certificate of a removed user is accepted")
+	}
+	if !seen.has(mqtt.AccessEnded) {
+		t.Error("the operator does not see the ended connections")
+	}
+}
+
+// lostRight allows a client to read once.
+type lostRight struct {
+	ownStream
+	checks *atomic.Int32
+}
+
+func (r lostRight) MayReceiveAll(string, ...string) bool { return r.checks.Add(1) == 1 }
+
+// A Fetch request may wait for half a minute. It gets no records if the right was lost meanwhile.
+func TestWaitingFetchLosesRight(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t)
+	s.cfg.Routes = func() []mqtt.Route { return nil }
+	c := &client{}
+	c.login.who.Store(&identity{rights: lostRight{checks: new(atomic.Int32)}})
+	f := &fetch{server: s.Server, client: c, bytesMin: 1, bytesMax: 1 << 20}
+	f.open([]*fetchPartition{{id: metadata.PartitionID{Stream: testStream}, epoch: -1, bytesMax: 1 << 20}})
+	c.readable.since = c.readable.since.Add(-2 * rightsAge)
+	s.append(0, 1, 10, 1)
+	s.commit(0)
+	f.read(t.Context())
+	if p := f.all[0]; p.code != kerr.TopicAuthorizationFailed.Code || p.bytes > 0 {
+		t.Errorf("got code %d and %d bytes, want a refusal", p.code, p.bytes)
+	}
+}

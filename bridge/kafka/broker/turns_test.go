@@ -1,0 +1,44 @@
+package broker
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	share "cistern/gossip/base/quota"
+)
+
+// A response waits for its turn, but not for a client that does not read.
+func TestTurnEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		all := turns{newSlots(1), func() bool { return true }}
+		endFirst := all.take(share.Holder{})
+		start := time.Now()
+		end := all.take(share.Holder{})
+		if d := time.Since(start); d != turnTime {
+			t.Errorf("the second turn began after %v, want %v", d, turnTime)
+		}
+		endFirst() // has ended before: the second turn goes on
+		if all.Used() != 1 {
+			t.Errorf("%d responses have a turn, want 1", all.Used())
+		}
+		if end(); all.Used() != 0 {
+			t.Errorf("%d responses have a turn, want none", all.Used())
+		}
+	})
+}
+
+// Responses get half of the processors while the gateway stores records, and all of them otherwise.
+func TestTurnsLeaveProcessorsToDevices(t *testing.T) {
+	for isIdle, want := range map[bool]int{false: 2, true: 4} {
+		synctest.Test(t, func(t *testing.T) {
+			all, start, got := turns{newSlots(4), func() bool { return isIdle }}, time.Now(), 0
+			for all.take(share.Holder{}); time.Since(start) == 0; all.take(share.Holder{}) {
+				got++
+			}
+			if got != want {
+				t.Errorf("idle %t: %d turns at once, want %d", isIdle, got, want)
+			}
+		})
+	}
+}

@@ -1,0 +1,239 @@
+package group
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/bridge/mqtt"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
+	"cistern/segstore/table"
+)
+
+// Table keeps offsets and groups. *table.Table implements it.
+type Table interface {
+	Lead() (epoch int32, leads bool)
+	WatchLead() (changed <-chan struct{}, end func())
+	AwaitEnd(ctx context.Context) error
+	Get(key string) (value []byte, ok bool)
+	Range(prefix string) iter.Seq2[string, []byte]
+	Write(ctx context.Context, epoch int32, delay time.Duration, changes []table.Change) error
+}
+
+// Users has the users of the gateway. *users.Verifier implements it.
+type Users interface {
+	Account(user string) mqtt.Account
+	Problem() error // not nil if some users can't be read
+}
+
+// Config of a Coordinator.
+type Config struct {
+	Table  Table
+	Users  Users // nil without users
+	Logger *slog.Logger
+
+	// MayReadMore reports whether a user may read a stream that another user may not. It must not block, and is nil if all users
+	// may read everything.
+	MayReadMore func(user, other string) bool
+
+	Report func(mqtt.Problem) // to the operator; must not block, and may be nil
+}
+
+// Coordinator answers the requests of consumer groups, if this gateway leads the table.
+type Coordinator struct {
+	table       Table
+	users       Users
+	mayReadMore func(user, other string) bool
+	report      func(mqtt.Problem)
+	log         *slog.Logger
+	limiter     *retry.LogLimiter // of warnings that clients can cause
+
+	mu     sync.Mutex
+	epoch  int32             // of the table's leader, in which groups are valid; notLeading if this gateway does not coordinate
+	groups map[string]*group // by key, see keyOf
+	next   time.Time         // when Run checks the groups
+	wake   chan struct{}     // wakes Run
+
+	made   int64 // number of groups so far
+	limits limits
+
+	writes  []*write // in order
+	writing bool     // a write is not confirmed yet
+	isFull  bool     // there was no room for the last write
+	queued  chan struct{}
+	age     uint64 // number of the last write: see offsetValue
+
+	answers []func() // to be called when mu is released
+}
+
+const notLeading = -1
+
+// New returns a Coordinator. It refuses requests until Run is called.
+func New(cfg Config) *Coordinator {
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.Report == nil {
+		cfg.Report = func(mqtt.Problem) {}
+	}
+	if cfg.MayReadMore == nil {
+		cfg.MayReadMore = func(string, string) bool { return false }
+	}
+	return &Coordinator{table: cfg.Table, users: cfg.Users, mayReadMore: cfg.MayReadMore,
+		report: cfg.Report, limits: newLimits(func(s share.Shortage) { cfg.Report(mqtt.ShareProblem(s)) }),
+		log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
+		wake: make(chan struct{}, 1), queued: make(chan struct{}, 1)}
+}
+
+// Run follows the leadership of the table, and ends sessions and rebalances when their time is over. It returns when ctx
+// ends. Members that wait for an answer get NOT_COORDINATOR then.
+func (c *Coordinator) Run(ctx context.Context) error {
+	changed, end := c.table.WatchLead()
+	defer end()
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	writer.Go(func() { c.writeAll(ctx) })
+	defer c.resign()
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for ctx.Err() == nil {
+		c.followLead(ctx)
+		timer.Reset(c.advanceAll())
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-c.wake:
+		case <-timer.C:
+		}
+	}
+	return nil
+}
+
+// followLead resigns if this gateway leads the table no longer, and reads the groups if it has begun to lead.
+func (c *Coordinator) followLead(ctx context.Context) {
+	epoch, leads := c.table.Lead()
+	c.mu.Lock()
+	known := c.epoch
+	c.mu.Unlock()
+	if leads && epoch == known {
+		return
+	}
+	if known != notLeading {
+		c.resign()
+	}
+	if !leads {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkInterval)
+	defer cancel()
+	if err := c.table.AwaitEnd(ctx); err != nil {
+		c.log.Debug("this gateway will coordinate consumer groups when all offsets are confirmed", "error", err)
+		retry.Wake(c.wake)
+		return
+	}
+	c.load(epoch)
+}
+
+// resign answers all members that wait, and forgets the groups.
+func (c *Coordinator) resign() {
+	c.mu.Lock()
+	defer c.unlock()
+	c.epoch = notLeading
+	for _, g := range c.groups {
+		g.enter(dead)
+		for _, m := range g.members {
+			c.answerWaiting(m, kerr.NotCoordinator.Code)
+		}
+	}
+	clear(c.groups)
+	for _, w := range c.writes {
+		w.done(kerr.NotCoordinator.Code)
+	}
+	c.writes = nil
+}
+
+// advanceAll makes the changes of all groups that are due, and returns the time until the next ones.
+func (c *Coordinator) advanceAll() time.Duration {
+	c.mu.Lock()
+	defer c.unlock()
+	now := time.Now()
+	c.next = time.Time{} // schedule need not wake Run
+	for _, g := range c.groups {
+		c.advance(g)
+	}
+	c.next = now.Add(checkInterval)
+	for _, g := range c.groups {
+		if g.due.Before(c.next) {
+			c.next = g.due
+		}
+	}
+	return c.next.Sub(now)
+}
+
+// schedule makes Run check the groups at a time.
+func (c *Coordinator) schedule(at time.Time) {
+	if at.Before(c.next) {
+		c.next = at
+		retry.Wake(c.wake)
+	}
+}
+
+// unlock releases mu, and sends the answers that were collected meanwhile.
+func (c *Coordinator) unlock() {
+	answers := c.answers
+	c.answers = nil
+	c.mu.Unlock()
+	for _, answer := range answers {
+		answer()
+	}
+}
+
+// Serve handles a request of one of the types in [Routes]. It does not block, and calls respond once, from any goroutine.
+// ctx ends with the client's connection.
+func (c *Coordinator) Serve(ctx context.Context, from Client, req kmsg.Request, respond func(kmsg.Response)) {
+	epoch, leads := c.table.Lead()
+	c.mu.Lock()
+	defer c.unlock()
+	answer := func(r kmsg.Response) { c.answers = append(c.answers, func() { respond(r) }) }
+	switch {
+	case !leads:
+		answer(Refusal(req, kerr.NotCoordinator.Code))
+		return
+	case epoch != c.epoch:
+		retry.Wake(c.wake)
+		answer(Refusal(req, kerr.CoordinatorLoadInProgress.Code))
+		return
+	case !c.authorizeRequest(from, req):
+		answer(Refusal(req, kerr.GroupAuthorizationFailed.Code))
+		return
+	}
+	switch r := req.(type) {
+	case *kmsg.JoinGroupRequest:
+		c.join(ctx, from, r, answer)
+	case *kmsg.SyncGroupRequest:
+		c.sync(r, answer)
+	case *kmsg.HeartbeatRequest:
+		answer(Refusal(r, c.heartbeat(r)))
+	case *kmsg.LeaveGroupRequest:
+		answer(c.leave(r))
+	case *kmsg.OffsetCommitRequest:
+		c.commit(from, r, answer)
+	case *kmsg.OffsetFetchRequest:
+		c.fetchAfterCommits(from, r, answer)
+	case *kmsg.OffsetDeleteRequest:
+		c.deleteOffsets(from, r, answer)
+	case *kmsg.DescribeGroupsRequest:
+		answer(c.describe(from, r))
+	case *kmsg.ListGroupsRequest:
+		answer(c.list(from, r))
+	case *kmsg.DeleteGroupsRequest:
+		c.deleteGroups(from, r, answer)
+	default:
+		answer(Refusal(req, kerr.UnsupportedVersion.Code))
+	}
+}

@@ -1,0 +1,429 @@
+package group
+
+import (
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	share "cistern/gossip/base/quota"
+)
+
+// state is the state of a group, by Kafka's name.
+type state string
+
+const (
+	empty               state = "Empty"
+	preparingRebalance  state = "PreparingRebalance"
+	completingRebalance state = "CompletingRebalance"
+	stable              state = "Stable"
+	dead                state = "Dead"
+)
+
+// group has the members of a group. It is in memory while it has members, or ids for new ones.
+type group struct {
+	name       string
+	owner      owner
+	number     int64 // in the order in which groups were made
+	state      state
+	generation int32
+	since      time.Time // when the state began
+
+	protocolType string
+	protocol     string // of the generation
+	leader       string // member id
+	members      []*member
+	pending      map[string]time.Time // ids given to new members that have not joined yet, with the end of pendingTimeout
+
+	earliest time.Time // of the end of PreparingRebalance
+	due      time.Time // when advance has to be called next
+	saving   int32     // the generation whose assignments were last written
+	stored   bool      // the table has the group
+}
+
+// member is a member of a group.
+type member struct {
+	id                 string
+	instance           *string // group.instance.id of a static member
+	client             Client
+	session            time.Duration
+	rebalance          time.Duration
+	protocols          []kmsg.JoinGroupRequestProtocol // in the member's order of preference
+	assignment         []byte
+	expires            time.Time // end of the session, unless the member waits for an answer
+	knowsID            bool      // an answer with the member id was sent to the client
+	joinWait, syncWait *waiter
+}
+
+// waiter is a JoinGroup or SyncGroup request that is not answered yet.
+type waiter struct {
+	req    kmsg.Request
+	answer func(kmsg.Response)
+	stop   func() bool // ends the watch on the client's connection
+}
+
+func (w *waiter) respond(r kmsg.Response) {
+	w.stop()
+	w.answer(r)
+}
+
+func (m *member) isStatic() bool { return m.instance != nil }
+
+// touch begins the session timeout again.
+func (m *member) touch() { m.expires = time.Now().Add(m.session) }
+
+func (m *member) isExpired(now time.Time) bool {
+	return m.joinWait == nil && m.syncWait == nil && !now.Before(m.expires)
+}
+
+// metadata returns the metadata for a protocol. ok is false if the member does not support it.
+func (m *member) metadata(protocol string) (metadata []byte, ok bool) {
+	for _, p := range m.protocols {
+		if p.Name == protocol {
+			return p.Metadata, true
+		}
+	}
+	return nil, false
+}
+
+// size returns the memory that the member needs, about.
+func (m *member) size() int { return memberOverhead + protocolBytes(m.protocols) + len(m.assignment) }
+
+func protocolBytes(protocols []kmsg.JoinGroupRequestProtocol) (n int) {
+	for _, p := range protocols {
+		n += len(p.Name) + len(p.Metadata)
+	}
+	return n
+}
+
+func (g *group) member(id string) *member {
+	i := slices.IndexFunc(g.members, func(m *member) bool { return m.id == id })
+	if i < 0 {
+		return nil
+	}
+	return g.members[i]
+}
+
+// static returns the member with a group.instance.id.
+func (g *group) static(instance string) *member {
+	i := slices.IndexFunc(g.members, func(m *member) bool { return m.isStatic() && *m.instance == instance })
+	if i < 0 {
+		return nil
+	}
+	return g.members[i]
+}
+
+// find returns the member that sent a request, or the error code for it.
+func (g *group) find(id string, instance *string) (*member, int16) {
+	if instance != nil {
+		if m := g.static(*instance); m != nil && m.id != id {
+			return nil, kerr.FencedInstanceID.Code
+		}
+	}
+	m := g.member(id)
+	if m == nil {
+		return nil, kerr.UnknownMemberID.Code
+	}
+	return m, 0
+}
+
+// touch begins the session timeout of a member again. It returns an error code if the member is not in this generation, or the
+// group is in the state refused.
+func (g *group) touch(id string, instance *string, generation int32, refused state) int16 {
+	m, code := g.find(id, instance)
+	switch {
+	case code != 0:
+		return code
+	case generation != g.generation:
+		return kerr.IllegalGeneration.Code
+	}
+	m.touch()
+	if g.state == refused {
+		return kerr.RebalanceInProgress.Code
+	}
+	return 0
+}
+
+// supports reports whether a member with these protocols can join: all other members support one of them.
+func (g *group) supports(protocolType string, protocols []kmsg.JoinGroupRequestProtocol, other *member) bool {
+	if protocolType == "" || len(protocols) == 0 {
+		return false
+	}
+	if len(g.members) == 0 {
+		return true
+	}
+	return protocolType == g.protocolType && slices.ContainsFunc(protocols, func(p kmsg.JoinGroupRequestProtocol) bool {
+		return g.allSupport(p.Name, other)
+	})
+}
+
+// allSupport reports whether all members, except for one, support a protocol.
+func (g *group) allSupport(protocol string, except *member) bool {
+	return !slices.ContainsFunc(g.members, func(m *member) bool {
+		_, ok := m.metadata(protocol)
+		return !ok && m != except
+	})
+}
+
+// selectProtocol returns the protocol for which most members vote. Each votes for the first in its list that all support.
+func (g *group) selectProtocol() (best string) {
+	votes := map[string]int{}
+	for _, m := range g.members {
+		for _, p := range m.protocols {
+			if g.allSupport(p.Name, nil) {
+				votes[p.Name]++
+				break
+			}
+		}
+	}
+	for name, n := range votes {
+		if n > votes[best] || n == votes[best] && name < best {
+			best = name
+		}
+	}
+	return best
+}
+
+// rebalanceTimeout returns the longest one of the members.
+func (g *group) rebalanceTimeout() (longest time.Duration) {
+	for _, m := range g.members {
+		longest = max(longest, m.rebalance)
+	}
+	return longest
+}
+
+// isSaving reports whether the leader has sent the assignments of this generation.
+func (g *group) isSaving() bool { return g.saving == g.generation }
+
+func (g *group) enter(s state) { g.state, g.since = s, time.Now() }
+
+// prepareRebalance begins a rebalance, unless one waits for members already.
+func (c *Coordinator) prepareRebalance(g *group, reason string) {
+	if g.state == preparingRebalance {
+		return
+	}
+	c.log.Debug("consumer group begins a rebalance", "group", nameOf(g.name), "generation", g.generation, "reason", reason)
+	for _, m := range g.members {
+		if m.syncWait != nil {
+			c.answerWaiting(m, kerr.RebalanceInProgress.Code)
+			m.touch()
+		}
+	}
+	g.earliest = time.Now()
+	if g.state == empty {
+		g.earliest = g.earliest.Add(InitialDelay)
+	}
+	g.enter(preparingRebalance)
+}
+
+// answerWaiting answers the requests of a member that wait, with an error.
+func (c *Coordinator) answerWaiting(m *member, code int16) {
+	for _, w := range []**waiter{&m.joinWait, &m.syncWait} {
+		if *w != nil {
+			(*w).respond(Refusal((*w).req, code))
+			*w = nil
+		}
+	}
+}
+
+// remove removes a member. The others rebalance.
+func (c *Coordinator) remove(g *group, m *member, code int16, reason string) {
+	c.answerWaiting(m, code)
+	g.members = slices.DeleteFunc(g.members, func(other *member) bool { return other == m })
+	if g.leader == m.id {
+		g.leader = ""
+		if len(g.members) > 0 {
+			g.leader = g.members[0].id
+		}
+	}
+	c.prepareRebalance(g, reason)
+}
+
+// advance makes the changes of a group that are due now, and schedules the next ones. It is called after every request
+// that may have changed the group.
+func (c *Coordinator) advance(g *group) {
+	if c.groups[g.name] != g {
+		return // this gateway has resigned meanwhile
+	}
+	now := time.Now()
+	for _, m := range slices.Clone(g.members) {
+		if m.isExpired(now) {
+			c.log.Info("member of a consumer group sent no heartbeat within its session timeout", "group", nameOf(g.name), "member", m.id, "timeout", m.session)
+			c.remove(g, m, kerr.UnknownMemberID.Code, "session timeout")
+		}
+	}
+	maps.DeleteFunc(g.pending, func(_ string, end time.Time) bool { return !now.Before(end) })
+	if g.state == completingRebalance && g.isLate(now) && !g.isSaving() {
+		c.removeUnsynced(g)
+	}
+	if g.state == preparingRebalance && (g.isLate(now) || !now.Before(g.earliest) && len(g.pending) == 0 && g.allJoined()) {
+		c.completeJoin(g)
+	}
+	if len(g.members) == 0 && len(g.pending) == 0 {
+		delete(c.groups, g.name)
+		return
+	}
+	g.due = g.nextChange(now)
+	c.schedule(g.due)
+}
+
+// isLate reports whether the rebalance timeout is over.
+func (g *group) isLate(now time.Time) bool { return !now.Before(g.since.Add(g.rebalanceTimeout())) }
+
+// nextChange returns when advance has to be called next.
+func (g *group) nextChange(now time.Time) time.Time {
+	next := now.Add(SessionTimeoutMax)
+	sooner := func(t time.Time) {
+		if t.Before(next) {
+			next = t
+		}
+	}
+	for _, m := range g.members {
+		if m.joinWait == nil && m.syncWait == nil {
+			sooner(m.expires)
+		}
+	}
+	for _, end := range g.pending {
+		sooner(end)
+	}
+	if g.state == preparingRebalance && now.Before(g.earliest) {
+		sooner(g.earliest)
+	}
+	if g.state == preparingRebalance || g.state == completingRebalance && !g.isSaving() {
+		sooner(g.since.Add(g.rebalanceTimeout()))
+	}
+	return next
+}
+
+func (g *group) allJoined() bool {
+	return !slices.ContainsFunc(g.members, func(m *member) bool { return m.joinWait == nil })
+}
+
+// removeUnsynced removes the members that have not sent SyncGroup within the rebalance timeout, and begins another
+// rebalance. Static members stay until their session ends.
+func (c *Coordinator) removeUnsynced(g *group) {
+	unsynced := slices.DeleteFunc(slices.Clone(g.members), func(m *member) bool { return m.syncWait != nil || m.isStatic() })
+	for _, m := range unsynced {
+		c.log.Info("member of a consumer group sent no SyncGroup in time", "group", nameOf(g.name), "member", m.id)
+		c.remove(g, m, kerr.UnknownMemberID.Code, "SyncGroup timeout")
+	}
+	c.prepareRebalance(g, "SyncGroup timeout")
+}
+
+// completeJoin begins the next generation, with the members that have joined. Static members stay without joining until
+// their session ends.
+func (c *Coordinator) completeJoin(g *group) {
+	for _, m := range slices.Clone(g.members) {
+		if m.joinWait == nil && !m.isStatic() {
+			c.log.Info("member of a consumer group did not join the rebalance in time", "group", nameOf(g.name), "member", m.id)
+			c.remove(g, m, kerr.UnknownMemberID.Code, "")
+		}
+	}
+	if len(g.members) == 0 {
+		g.enter(empty)
+		c.forget(g)
+		return
+	}
+	joined := slices.IndexFunc(g.members, func(m *member) bool { return m.joinWait != nil })
+	if joined < 0 {
+		g.since = time.Now() // wait again
+		return
+	}
+	if m := g.member(g.leader); m == nil || m.joinWait == nil {
+		g.leader = g.members[joined].id
+	}
+	g.generation++
+	g.protocol = g.selectProtocol()
+	g.enter(completingRebalance)
+	for _, m := range g.members {
+		m.assignment = nil
+		if w := m.joinWait; w != nil {
+			m.joinWait, m.knowsID = nil, true
+			w.respond(g.joined(w.req.(*kmsg.JoinGroupRequest), m))
+			m.touch()
+		}
+	}
+}
+
+// joined returns the answer to a member that is in the present generation. The leader gets the list of members.
+func (g *group) joined(req *kmsg.JoinGroupRequest, m *member) *kmsg.JoinGroupResponse {
+	r := req.ResponseKind().(*kmsg.JoinGroupResponse)
+	r.Generation, r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = g.generation, new(g.protocolType), new(g.protocol), g.leader, m.id
+	if m.id != g.leader || g.state == stable {
+		return r
+	}
+	for _, other := range g.members {
+		x := kmsg.JoinGroupResponseMember{MemberID: other.id, InstanceID: other.instance}
+		x.ProtocolMetadata, _ = other.metadata(g.protocol)
+		r.Members = append(r.Members, x)
+	}
+	return r
+}
+
+// size returns the memory that the group's members need, about.
+func (g *group) size() int {
+	n := len(g.pending) * memberOverhead
+	for _, m := range g.members {
+		n += m.size()
+	}
+	return n
+}
+
+// admit reports whether a limit has room for more of a group, which need not exist yet. size returns the part of the limit
+// that a group has. To make room, admit may dissolve the newest groups of the holder with the most, but never this one.
+func (c *Coordinator) admit(l *share.Limit, name string, o owner, more int, size func(*group) int) bool {
+	used := 0
+	for _, g := range c.groups {
+		used += size(g)
+	}
+	if more <= 0 || int64(used+more) <= l.Max {
+		return true
+	}
+	return l.Admit(share.Claim{Holder: o.Holder, Name: nameOf(name), Size: int64(more), Rank: math.MaxInt64}, func(yield func(share.Claim) bool) {
+		for _, g := range c.groups {
+			if !yield(share.Claim{Holder: g.owner.Holder, Name: nameOf(g.name), Size: int64(size(g)), Rank: g.number, End: func() { c.dissolve(g) }}) {
+				return
+			}
+		}
+	})
+}
+
+// admitMemory is admit for more bytes of a group's members.
+func (c *Coordinator) admitMemory(g *group, more int) bool {
+	return c.admit(&c.limits.memory, g.name, g.owner, more, (*group).size)
+}
+
+// dissolve removes all members of a group. Its offsets stay.
+func (c *Coordinator) dissolve(g *group) {
+	for _, m := range g.members {
+		c.answerWaiting(m, kerr.CoordinatorNotAvailable.Code)
+	}
+	g.enter(dead)
+	delete(c.groups, g.name)
+	c.forget(g)
+}
+
+// await keeps a member's JoinGroup request until the rebalance ends. If the connection ends earlier, the client has to join
+// again within its session timeout. If it does not know its member id, it will join as another member.
+func (c *Coordinator) await(ctx context.Context, g *group, m *member, req *kmsg.JoinGroupRequest, answer func(kmsg.Response)) {
+	c.answerWaiting(m, kerr.RebalanceInProgress.Code) // an older request, whose connection has ended as a rule
+	w := &waiter{req: req, answer: answer}
+	m.joinWait = w
+	w.stop = context.AfterFunc(ctx, func() {
+		c.mu.Lock()
+		defer c.unlock()
+		if m.joinWait != w {
+			return
+		}
+		c.answerWaiting(m, kerr.UnknownMemberID.Code)
+		m.touch()
+		if !m.knowsID {
+			c.remove(g, m, kerr.UnknownMemberID.Code, "connection ended")
+		}
+		c.advance(g)
+	})
+}

@@ -1,0 +1,93 @@
+package group
+
+import (
+	"context"
+	"math"
+	"slices"
+	"strings"
+
+	"cistern/gossip/base/incident"
+	share "cistern/gossip/base/quota"
+	"cistern/segstore/table"
+)
+
+// groupRows is the part of the table that one group has.
+type groupRows struct {
+	name     string
+	holder   share.Holder
+	keys     []table.Change // that delete the rows
+	size     int64
+	age      uint64 // the highest of its offsets
+	isActive bool   // it has members, or is being written
+}
+
+// makeRoom deletes groups of the holder with the most, so that the full table has room for the changes of writer. The groups
+// that committed longest ago go first. Active groups go last, and only for another holder. It returns false if nothing was deleted.
+func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer share.Holder, changes []table.Change) bool {
+	all, need := c.allRows(changes), c.growth(changes)
+	most := writer
+	var claims []share.Claim
+	for _, g := range all {
+		claims = append(claims, share.Claim{Holder: g.holder, Size: g.size, End: func() { most = g.holder }})
+	}
+	new(share.Limit).Admit(share.Claim{Holder: writer, Size: need, Rank: 1}, slices.Values(claims)) // only finds the holder
+
+	var deletions []table.Change
+	claims = claims[:0]
+	for _, g := range all {
+		if g.holder != most || g.isActive && most == writer {
+			continue
+		}
+		rank := -int64(g.age)
+		if g.isActive {
+			rank += math.MinInt64 / 2
+		}
+		claims = append(claims, share.Claim{Holder: most, Name: nameOf(g.name), Size: g.size, Rank: rank, End: func() {
+			c.limiter.Warn("the table of offsets is full: a group of the holder with the most is deleted", incident.StateLost.Attr(), "group", nameOf(g.name), "holder", most)
+			deletions = append(deletions, g.keys...)
+		}})
+	}
+	c.limits.table.Admit(share.Claim{Holder: most, Size: need, Rank: math.MinInt64}, slices.Values(claims))
+	return len(deletions) > 0 && c.table.Write(ctx, epoch, 0, deletions) == nil
+}
+
+// growth returns the bytes by which changes make the table larger.
+func (c *Coordinator) growth(changes []table.Change) (n int64) {
+	for _, x := range changes {
+		if old, ok := c.table.Get(x.Key); ok {
+			n += int64(max(0, len(x.Value)-len(old)))
+		} else if len(x.Value) > 0 {
+			n += int64(rowOverhead + len(x.Key) + len(x.Value))
+		}
+	}
+	return n
+}
+
+// allRows returns the rows of each group in the table. changes are being written.
+func (c *Coordinator) allRows(changes []table.Change) map[string]*groupRows {
+	all := map[string]*groupRows{}
+	for key, value := range c.table.Range("") {
+		name := groupOf(key)
+		g := all[name]
+		if g == nil {
+			g = &groupRows{name: name, holder: c.storedOwner(name).Holder}
+			all[name] = g
+		}
+		g.keys = append(g.keys, table.Change{Key: key})
+		g.size += int64(rowOverhead + len(key) + len(value))
+		if strings.HasPrefix(key, offsetPrefix) {
+			g.age = max(g.age, ageOf(value))
+		}
+	}
+	for _, x := range changes {
+		if g := all[groupOf(x.Key)]; g != nil {
+			g.isActive = true
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for name, g := range all {
+		g.isActive = g.isActive || c.groups[name] != nil
+	}
+	return all
+}

@@ -1,0 +1,339 @@
+package group
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/vmihailenco/msgpack/v5"
+
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
+	"cistern/segstore"
+	"cistern/segstore/replica"
+	"cistern/segstore/table"
+)
+
+// write is a change of the table that waits for the writer. Without changes, it waits for its holder's writes before it.
+type write struct {
+	holder  share.Holder // the owner of the group, so the writes of a group keep their order
+	size    int          // in memory, bytes
+	changes []table.Change
+	done    func(code int16) // called with mu held
+	err     error            // set by the writer
+}
+
+// enqueue makes changes for an owner, and calls done when they are confirmed or have failed. mu is held.
+func (c *Coordinator) enqueue(o owner, changes []table.Change, done func(code int16)) {
+	c.enqueueWrite(&write{holder: o.Holder, size: writeOverhead + changesSize(changes), changes: changes, done: done})
+}
+
+// enqueueWrite adds a write to the queue. If that is full, the newest writes of the holder with the most fail.
+func (c *Coordinator) enqueueWrite(w *write) {
+	if len(w.changes) == 0 && len(c.writes) == 0 && !c.writing {
+		w.done(0)
+		return
+	}
+	used := w.size
+	for _, other := range c.writes {
+		used += other.size
+	}
+	var refused []*write
+	if used > queueBytesMax {
+		var claims []share.Claim
+		for i, x := range c.writes {
+			claims = append(claims, share.Claim{Holder: x.holder, Size: int64(x.size), Rank: int64(i), End: func() { refused = append(refused, x) }})
+		}
+		if !c.limits.queue.Admit(share.Claim{Holder: w.holder, Size: int64(w.size), Rank: math.MaxInt64}, slices.Values(claims)) {
+			refused = append(refused, w)
+		}
+	}
+	c.writes = append(c.writes, w)
+	c.dequeue(refused)
+	for _, x := range refused {
+		x.done(kerr.CoordinatorNotAvailable.Code)
+	}
+	retry.Wake(c.queued)
+}
+
+func (c *Coordinator) dequeue(writes []*write) {
+	if len(writes) > 0 {
+		c.writes = slices.DeleteFunc(c.writes, func(w *write) bool { return slices.Contains(writes, w) })
+	}
+}
+
+// writeAll makes the queued changes until ctx ends.
+func (c *Coordinator) writeAll(ctx context.Context) {
+	for retry.Await(ctx, c.queued) == nil {
+		for ctx.Err() == nil && c.writeNext(ctx) {
+		}
+	}
+}
+
+// takeWrites removes the next writes from the queue: the oldest one, and up to writeBytesMax more. Holders take turns by their
+// bytes, so a long queue of one holder does not delay the others.
+func (c *Coordinator) takeWrites() []*write {
+	before, sums := make(map[*write]int, len(c.writes)), map[share.Holder]int{}
+	for _, w := range c.writes {
+		before[w] = sums[w.holder]
+		sums[w.holder] += w.size
+	}
+	writes := slices.SortedStableFunc(slices.Values(c.writes), func(a, b *write) int { return cmp.Compare(before[a], before[b]) })
+	n := min(1, len(writes))
+	for size := 0; n < len(writes) && size < writeBytesMax; n++ {
+		size += writes[n].size - writeOverhead
+	}
+	c.dequeue(writes[:n])
+	return writes[:n]
+}
+
+// writeNext makes the next writes. It returns false if there are none.
+func (c *Coordinator) writeNext(ctx context.Context) bool {
+	c.mu.Lock()
+	writes, epoch, age := c.takeWrites(), c.epoch, c.age+1
+	c.writing = len(writes) > 0
+	c.mu.Unlock()
+	if len(writes) == 0 {
+		return false
+	}
+	c.store(ctx, epoch, age, writes)
+	c.mu.Lock()
+	defer c.unlock()
+	c.writing = false
+	for _, w := range writes {
+		switch {
+		case len(w.changes) > 0:
+			c.isFull = isFull(w.err)
+			w.done(c.storeCode(w.err))
+		case c.epoch != epoch:
+			w.done(kerr.NotCoordinator.Code)
+		default:
+			w.done(0)
+		}
+	}
+	return true
+}
+
+func changesSize(changes []table.Change) (n int) {
+	for _, x := range changes {
+		n += len(x.Key) + len(x.Value)
+	}
+	return n
+}
+
+// store makes the changes of writes together, and sets their errors. If the table is full, each holder writes alone, so that
+// the holder who gives way is the only one to notice.
+func (c *Coordinator) store(ctx context.Context, epoch int32, age uint64, writes []*write) {
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	defer cancel()
+	var err error
+	if changes := c.merge(age, writes); len(changes) > 0 {
+		c.mu.Lock()
+		c.age = max(c.age, age)
+		c.mu.Unlock()
+		err = c.table.Write(ctx, epoch, WriteDelay, changes)
+	}
+	byHolder := map[share.Holder][]*write{}
+	for _, w := range writes {
+		w.err = err
+		byHolder[w.holder] = append(byHolder[w.holder], w)
+	}
+	if !errors.Is(err, table.ErrFull) {
+		return
+	}
+	for holder, own := range byHolder {
+		err := c.storeInFullTable(ctx, epoch, holder, c.merge(age, own))
+		for _, w := range own {
+			w.err = err
+		}
+	}
+}
+
+func (c *Coordinator) storeInFullTable(ctx context.Context, epoch int32, holder share.Holder, changes []table.Change) error {
+	for len(changes) > 0 {
+		err := c.table.Write(ctx, epoch, 0, changes)
+		if !errors.Is(err, table.ErrFull) || !c.makeRoom(ctx, epoch, holder, changes) {
+			return err
+		}
+	}
+	return nil
+}
+
+// isFull reports whether a write failed since the flash or the table is full.
+func isFull(err error) bool {
+	return errors.Is(err, segstore.ErrFull) || errors.Is(err, replica.ErrFull) || errors.Is(err, table.ErrFull)
+}
+
+// storeCode returns the error code for a write.
+func (c *Coordinator) storeCode(err error) int16 {
+	switch {
+	case err == nil:
+		return 0
+	case errors.Is(err, replica.ErrNotLeader), errors.Is(err, replica.ErrFencedLeaderEpoch):
+		return kerr.NotCoordinator.Code
+	}
+	c.limiter.Warn("offsets or members of consumer groups can't be stored", "error", err)
+	return kerr.CoordinatorNotAvailable.Code
+}
+
+// merge returns the last change of each key. It deletes the owners of groups that have no other row afterwards. It leaves out
+// offsets and owners that the table has already.
+func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change) {
+	last := map[string][]byte{}
+	for _, w := range writes {
+		for _, x := range w.changes {
+			last[x.Key] = x.Value
+		}
+	}
+	stays := map[string]bool{} // by group
+	for key, value := range last {
+		name := groupOf(key)
+		stays[name] = stays[name] || len(value) > 0 && key != ownerPrefix+name
+	}
+	for name, isWritten := range stays {
+		if !isWritten && !c.hasOtherRow(name, last) {
+			last[ownerPrefix+name] = nil
+		}
+	}
+	// An owner comes before its group's rows, since the first changes may be made without the last. So "owner/" is first.
+	for _, key := range slices.Backward(slices.Sorted(maps.Keys(last))) {
+		if !c.isStored(age, key, last[key]) {
+			changes = append(changes, table.Change{Key: key, Value: last[key]})
+		}
+	}
+	return changes
+}
+
+// groupOf returns the group of a key in the table.
+func groupOf(key string) string {
+	if name, _, _, ok := parseOffsetKey(key); ok {
+		return name
+	}
+	_, name, _ := strings.Cut(key, "/")
+	return name
+}
+
+// hasOtherRow reports whether the table has members or an offset of a group whose key is not in except.
+func (c *Coordinator) hasOtherRow(name string, except map[string][]byte) bool {
+	for key := range c.table.Range(groupOffsets(name)) {
+		if _, ok := except[key]; !ok {
+			return true
+		}
+	}
+	_, isStored := c.table.Get(groupPrefix + name)
+	_, isExcepted := except[groupPrefix+name]
+	return isStored && !isExcepted
+}
+
+// isStored reports whether an offset or an owner need not be written. It sets the age of an offset.
+func (c *Coordinator) isStored(age uint64, key string, value []byte) bool {
+	old, ok := c.table.Get(key)
+	switch {
+	case strings.HasPrefix(key, ownerPrefix):
+		return bytes.Equal(old, value)
+	case !strings.HasPrefix(key, offsetPrefix) || len(value) == 0:
+		return false
+	}
+	setAge(value, age)
+	return ok && bytes.Equal(old[ageBytes:], value[ageBytes:]) && age-ageOf(old) < refreshAfter
+}
+
+// storedGroup is a stable group in the table, as msgpack.
+type storedGroup struct {
+	_msgpack     struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	Generation   int32
+	ProtocolType string
+	Protocol     string
+	Leader       string
+	Members      []storedMember
+}
+
+type storedMember struct {
+	_msgpack   struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	ID         string
+	Instance   *string
+	ClientID   string
+	ClientHost string
+	Session    time.Duration
+	Rebalance  time.Duration
+	Metadata   []byte // for the group's protocol
+	Assignment []byte
+}
+
+const groupPrefix = "group/"
+
+// save stores the members and assignments of a group's generation. A group that is too large is deleted from the table. Its
+// members have to rebalance after a change of the coordinator. The same is true if the flash is full: consumers can read on.
+func (c *Coordinator) save(g *group, done func(code int16)) {
+	s := storedGroup{Generation: g.generation, ProtocolType: g.protocolType, Protocol: g.protocol, Leader: g.leader}
+	for _, m := range g.members {
+		metadata, _ := m.metadata(g.protocol)
+		s.Members = append(s.Members, storedMember{ID: m.id, Instance: m.instance, ClientID: m.client.ID, ClientHost: m.client.Host,
+			Session: m.session, Rebalance: m.rebalance, Metadata: metadata, Assignment: m.assignment})
+	}
+	x := table.Change{Key: groupPrefix + g.name}
+	value, err := msgpack.Marshal(&s)
+	if err == nil && len(x.Key)+len(value) <= table.ValueBytesMax {
+		x.Value = value
+	} else {
+		c.limiter.Warn("consumer group is too large for the table: its members will rebalance if another gateway becomes the coordinator",
+			"group", nameOf(g.name), "members", len(g.members), "bytes", len(value), "error", err)
+	}
+	g.stored = true
+	c.enqueue(g.owner, []table.Change{x, g.owner.change(g.name)}, func(code int16) {
+		if code == kerr.CoordinatorNotAvailable.Code && c.isFull {
+			code = 0
+		}
+		done(code)
+	})
+}
+
+// forget deletes a group without members from the table.
+func (c *Coordinator) forget(g *group) {
+	if g.stored {
+		g.stored = false
+		c.enqueue(g.owner, []table.Change{{Key: groupPrefix + g.name}}, func(int16) {}) // if it fails, the members expire at the next coordinator
+	}
+}
+
+// load reads the stable groups, and begins to coordinate in a leader epoch. All sessions begin again.
+func (c *Coordinator) load(epoch int32) {
+	groups, age := map[string]*group{}, uint64(0)
+	for _, value := range c.table.Range(offsetPrefix) {
+		age = max(age, ageOf(value))
+	}
+	for key, value := range c.table.Range(groupPrefix) {
+		var s storedGroup
+		if err := msgpack.Unmarshal(value, &s); err != nil {
+			c.log.Error("a consumer group can't be read, its members will join again", "key", key, "error", err)
+			continue
+		}
+		g := s.restore(key[len(groupPrefix):])
+		g.owner = c.storedOwner(g.name)
+		groups[g.name] = g
+	}
+	c.mu.Lock()
+	defer c.unlock()
+	c.epoch, c.groups, c.age = epoch, groups, max(c.age, age)
+	c.log.Info("this gateway coordinates consumer groups", "groups", len(groups), "epoch", epoch)
+}
+
+func (s *storedGroup) restore(name string) *group {
+	g := &group{name: name, state: stable, generation: s.Generation, saving: s.Generation, since: time.Now(), protocolType: s.ProtocolType,
+		protocol: s.Protocol, leader: s.Leader, pending: map[string]time.Time{}, stored: true}
+	for _, x := range s.Members {
+		m := &member{id: x.ID, instance: x.Instance, client: Client{ID: x.ClientID, Host: x.ClientHost}, session: x.Session, rebalance: x.Rebalance,
+			protocols: []kmsg.JoinGroupRequestProtocol{{Name: s.Protocol, Metadata: x.Metadata}}, assignment: x.Assignment, knowsID: true}
+		m.touch()
+		g.members = append(g.members, m)
+	}
+	return g
+}

@@ -1,0 +1,162 @@
+package peer
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/bridge/kafka"
+	"cistern/gossip/metadata"
+	"cistern/gossip/transport/rpc"
+	"cistern/segstore/replica"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// fetchPool has the connections for Fetch to one gateway. Each Fetch under way uses one of them.
+// There is one pool for followers and one for subscribers, so that subscribers never delay a
+// follower.
+type fetchPool struct {
+	remote *remote
+	slots  chan struct{} // one element for each Fetch under way
+	conns  []rpc.Redialer[*kafka.Conn]
+
+	mu   sync.Mutex
+	busy []bool // for each of conns
+}
+
+func newFetchPool(r *remote, size int) *fetchPool {
+	return &fetchPool{remote: r, slots: make(chan struct{}, size), conns: make([]rpc.Redialer[*kafka.Conn], size), busy: make([]bool, size)}
+}
+
+// Fetch sends a follower's request to a leader and returns the answer. An error wraps
+// ErrUnreachable unless the request itself is wrong. When ctx ends, Fetch closes the connection, so
+// that the leader stops as well.
+func (p *Peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchAnswer, error) {
+	resp, err := p.fetch(ctx, to, followerPool, encodeFetchRequest(r))
+	if err != nil {
+		return nil, err
+	}
+	return decodeFetchAnswer(resp, to.Name), nil
+}
+
+// Recall fetches records that flash lost here from any other replica. If the answer lacks the partition, its error
+// shows that the gateway may still have the records.
+func (p *Peers) Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error) {
+	read := &replica.ReadRequest{Node: consumer, Session: replica.NoFetchSession, MaxBytes: r.MaxBytes,
+		Partitions: []replica.ReadFrom{{Partition: r.Partition, Offset: r.Offset, MaxBytes: r.MaxBytes}}}
+	resp, err := p.fetch(ctx, to, followerPool, encodeReadRequest(read, readUncommitted))
+	if err != nil {
+		return nil, err
+	}
+	if x := decodeReadAnswer(resp, to.Name).Partitions; len(x) == 1 && x[0].Partition == r.Partition {
+		return &replica.RecallAnswer{Err: x[0].Err, Records: x[0].Records, Resume: x[0].Resume, End: x[0].End}, nil
+	}
+	return &replica.RecallAnswer{Err: fmt.Errorf("gateway %s sent no answer for %s", to.Name, r.Partition)}, nil
+}
+
+// Read fetches committed records for subscribers on this gateway.
+func (p *Peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
+	resp, err := p.fetch(ctx, to, subscriberPool, encodeReadRequest(r, readCommitted))
+	if err != nil {
+		return nil, err
+	}
+	return decodeReadAnswer(resp, to.Name), nil
+}
+
+func followerPool(r *remote) *fetchPool   { return r.fetches }
+func subscriberPool(r *remote) *fetchPool { return r.reads }
+
+func (p *Peers) fetch(ctx context.Context, to metadata.Member, pool func(*remote) *fetchPool, req *kmsg.FetchRequest) (*kmsg.FetchResponse, error) {
+	partitions := 0
+	for i := range req.Topics {
+		partitions += len(req.Topics[i].Partitions)
+	}
+	if partitions > PartitionsMax {
+		return nil, fmt.Errorf("fetch of %d partitions from gateway %s: the limit is %d", partitions, to.Name, PartitionsMax)
+	}
+	p.mu.Lock()
+	remote := p.remote(to)
+	p.mu.Unlock()
+	if remote == nil {
+		return nil, unreachable(to, errStopped)
+	}
+	answer, err := pool(remote).fetch(ctx, req)
+	if err != nil {
+		return nil, unreachable(to, err)
+	}
+	return answer, nil
+}
+
+func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.FetchResponse, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := context.AfterFunc(p.remote.ctx, cancel)
+	defer stop()
+	select {
+	case p.slots <- struct{}{}:
+		defer func() { <-p.slots }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	i := p.acquire()
+	defer p.release(i)
+	conn, err := p.conns[i].Get(ctx, p.dial)
+	if err != nil {
+		return nil, err
+	}
+	wait := time.Duration(req.MaxWaitMillis) * time.Millisecond
+	limited, cancelLimited := context.WithTimeoutCause(ctx, wait+transferTime(int(req.MaxBytes)+metadata.LargeBatchBytesMax), kafka.ErrTimeout)
+	defer cancelLimited()
+	resp, err := conn.Do(limited, req)
+	if err != nil {
+		conn.Close()
+		<-conn.Done()
+		if ctx.Err() == nil && p.remote.ctx.Err() == nil {
+			err = p.lost(limited, err)
+		}
+		return nil, err
+	}
+	answer, ok := resp.(*kmsg.FetchResponse)
+	if !ok || answer.ErrorCode != 0 {
+		return nil, fmt.Errorf("%w: answer to Fetch of type %T", kafka.ErrProtocol, resp)
+	}
+	return answer, nil
+}
+
+// lost logs and reports the loss of a connection, unless it was closed after a timeout (limited).
+func (p *fetchPool) lost(limited context.Context, err error) error {
+	if limited.Err() != nil {
+		return context.Cause(limited)
+	}
+	p.remote.log.Warn("lost the connection to a gateway", "error", err)
+	p.remote.reportReset(err)
+	return err
+}
+
+func (p *fetchPool) dial(ctx context.Context) (*kafka.Conn, error) {
+	return p.remote.dial(ctx, FetchWaitMax+transferTime(FetchBytesMax+metadata.LargeBatchBytesMax))
+}
+
+// acquire returns the index of the first free connection, so that the others are dialled only if needed. The caller has a slot.
+func (p *fetchPool) acquire() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	i := slices.Index(p.busy, false)
+	p.busy[i] = true
+	return i
+}
+
+func (p *fetchPool) release(i int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.busy[i] = false
+}
+
+func (p *fetchPool) close() {
+	for i := range p.conns {
+		p.conns[i].Close()
+	}
+}

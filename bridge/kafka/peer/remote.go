@@ -1,0 +1,117 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"cistern/bridge/kafka"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	port "cistern/gossip/transport"
+)
+
+// versions has the supported versions of each request. The gateways of a site are updated one after
+// the other, so the meaning of a version must never change: add another one instead.
+var versions = map[kmsg.Key]kafka.VersionRange{
+	kmsg.Produce: {Min: 10, Max: 10},
+	kmsg.Fetch:   {Min: 12, Max: 12},
+}
+
+// remote has the connections to one incarnation of another gateway.
+type remote struct {
+	peers   *Peers
+	to      metadata.Member
+	log     *slog.Logger
+	ctx     context.Context
+	end     context.CancelFunc
+	sender  sender
+	fetches *fetchPool // for followers, and for lost records
+	reads   *fetchPool // for subscribers
+
+	mu      sync.Mutex
+	backoff retry.Backoff
+	failed  int       // number of failed dials in a row
+	next    time.Time // earliest time of the next dial
+}
+
+func newRemote(p *Peers, to metadata.Member) *remote {
+	r := &remote{peers: p, to: to, log: p.cfg.Logger.With("gateway", to.Name, "address", to.Address)}
+	r.backoff = retry.Backoff{Min: dialWaitMin, Max: dialWaitMax}
+	r.ctx, r.end = context.WithCancel(p.ctx)
+	r.sender = sender{remote: r, wake: make(chan struct{}, 1)}
+	r.fetches, r.reads = newFetchPool(r, FetchesMax), newFetchPool(r, ReadsMax)
+	return r
+}
+
+// run sends batches until r.ctx ends, then closes all connections.
+func (r *remote) run() {
+	r.sender.run(r.ctx)
+	r.fetches.close()
+	r.reads.close()
+}
+
+// dial opens a connection with that request timeout. After a failure it waits first, so callers can
+// call it again at once.
+func (r *remote) dial(ctx context.Context, timeout time.Duration) (*kafka.Conn, error) {
+	if err := r.pause(ctx); err != nil {
+		return nil, err
+	}
+	dialing, cancel := context.WithTimeout(ctx, DialTimeout)
+	defer cancel()
+	conn, err := r.open(dialing, timeout)
+	if ctx.Err() != nil && err != nil {
+		return nil, ctx.Err()
+	}
+	r.noteDial(err)
+	return conn, err
+}
+
+func (r *remote) open(ctx context.Context, timeout time.Duration) (*kafka.Conn, error) {
+	nc, err := port.DialGateway(ctx, r.peers.cfg.Dial, r.to.Name, r.to.Address, Protocol)
+	if err != nil {
+		return nil, err
+	}
+	cfg := kafka.Config{ClientID: r.peers.cfg.Name, DialTimeout: DialTimeout, RequestTimeout: timeout}
+	return kafka.Open(ctx, nc, -1, r.to.Address, cfg, versions) // -1: no broker number in errors
+}
+
+// pause waits until the next dial is allowed.
+func (r *remote) pause(ctx context.Context) error {
+	r.mu.Lock()
+	wait := time.Until(r.next)
+	r.mu.Unlock()
+	return retry.Sleep(ctx, wait)
+}
+
+// noteDial handles the result of a dial. It sets the time of the next one, and logs changes.
+func (r *remote) noteDial(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err == nil {
+		if r.failed > 0 {
+			r.log.Info("connected to a gateway again", "attempts", r.failed+1)
+		}
+		r.failed, r.next = 0, time.Time{}
+		r.backoff.Reset()
+		return
+	}
+	if r.failed == 0 {
+		r.log.Warn("can't connect to a gateway", "error", err)
+	}
+	r.next = time.Now().Add(r.backoff.Next())
+	r.failed++
+	r.reportReset(err)
+}
+
+// reportReset calls OnReset if the other gateway has closed or refused a connection.
+func (r *remote) reportReset(err error) {
+	if r.peers.cfg.OnReset != nil && r.ctx.Err() == nil && (retry.HungUp(err) || errors.Is(err, syscall.ECONNREFUSED)) {
+		r.peers.cfg.OnReset(r.to, err)
+	}
+}

@@ -1,0 +1,226 @@
+package peer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"cistern/bridge/kafka"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	"cistern/segstore/replica"
+)
+
+var (
+	errQueueFull = errors.New("too many batches are waiting for it")
+	errDialLate  = errors.New("connecting to it has taken long")
+)
+
+// dialLate is the duration of a dial after which the queued batches are refused, although the connection works. Their
+// sender checks whether records are withdrawn, and sends them again.
+const dialLate = 2 * time.Second
+
+// sender sends batches to one gateway. It has a queue, and a goroutine with one connection.
+type sender struct {
+	remote *remote
+	wake   chan struct{} // signals that a request may be possible; capacity 1
+
+	mu       sync.Mutex
+	closed   bool
+	queue    queue
+	sent     sentBatches
+	stray    bool // the connection was closed for errStrayResult
+	requests int  // number of requests in flight
+	bytes    int  // size of their batches
+}
+
+// add queues batches. If there is no room for one, it refuses that one and all after it. add calls
+// Done only in new goroutines, since the caller may hold locks.
+func (s *sender) add(batches []*replica.Append) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, a := range batches {
+		switch err := s.checkSize(len(a.Batch)); {
+		case err != nil:
+			go finish(a, -1, fmt.Errorf("%w: %w", replica.ErrTooLarge, err))
+		case s.closed || !s.queue.add(a):
+			go s.refuse(batches[i:], errQueueFull)
+			retry.Wake(s.wake)
+			return
+		}
+	}
+	retry.Wake(s.wake)
+}
+
+// checkSize returns an error if the leader would close the connection for a batch of this size.
+func (s *sender) checkSize(size int) error {
+	check := s.remote.peers.cfg.CheckLarge
+	switch {
+	case size > metadata.LargeBatchBytesMax:
+		return fmt.Errorf("%d bytes, at most %d", size, metadata.LargeBatchBytesMax)
+	case size > metadata.ClientBatchBytesMax && check != nil:
+		return check(s.remote.to.Name, size)
+	}
+	return nil
+}
+
+// run sends batches until ctx ends. It connects only when a batch is queued.
+func (s *sender) run(ctx context.Context) {
+	for s.await(ctx) {
+		began := time.Now()
+		conn, err := s.remote.dial(ctx, ProduceWait+transferTime(max(bytesInFlight+metadata.BatchBytesMax, metadata.LargeBatchBytesMax)))
+		if err != nil {
+			s.refuseQueued(err)
+			continue
+		}
+		if time.Since(began) > dialLate {
+			s.refuseQueued(errDialLate)
+		}
+		err = s.send(ctx, conn)
+		conn.Close()
+		<-conn.Done() // no further result arrives
+		s.rejectSent(cmp.Or(err, conn.Err()))
+		if err != nil && ctx.Err() == nil {
+			s.remote.log.Warn("lost the connection to a gateway", "error", err)
+			s.remote.reportReset(err)
+		}
+	}
+	s.mu.Lock()
+	s.closed = true
+	s.mu.Unlock()
+	s.refuseQueued(context.Cause(ctx))
+}
+
+// await waits until a batch is queued. It returns false if ctx ends first.
+func (s *sender) await(ctx context.Context) bool {
+	for ctx.Err() == nil {
+		if s.hasBatches() {
+			return true
+		}
+		_ = retry.Await(ctx, s.wake)
+	}
+	return false
+}
+
+func (s *sender) hasBatches() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.queue.count > 0
+}
+
+// send sends batches on conn until conn or ctx ends. It returns nil after idleAfter without a batch.
+func (s *sender) send(ctx context.Context, conn *kafka.Conn) error {
+	stop := context.AfterFunc(ctx, conn.Close) // also ends a blocked write
+	defer stop()
+	idle := time.NewTimer(idleAfter)
+	defer idle.Stop()
+	var enc encoder
+	for {
+		if call := s.take(conn); call != nil {
+			err := conn.Start(enc.request(call.batches), call.answered)
+			enc.release()
+			if err != nil {
+				s.ended(call)
+				return err
+			}
+			continue
+		}
+		idle.Reset(idleAfter)
+		select {
+		case <-s.wake:
+		case <-conn.Done():
+			return conn.Err()
+		case <-idle.C:
+			if s.isIdle() {
+				return nil
+			}
+		}
+	}
+}
+
+func (s *sender) isIdle() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.requests+s.sent.count+s.queue.count == 0
+}
+
+// take returns the next request, or nil if none can be sent now.
+func (s *sender) take(conn *kafka.Conn) *call {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.requests >= RequestsInFlight || s.bytes >= bytesInFlight {
+		return nil
+	}
+	batches := s.queue.take(nil, s.sent.hasRoom)
+	mustPoll := s.requests == 0 && s.sent.count > 0 // the leader needs a request to respond to
+	if len(batches) == 0 && !mustPoll {
+		return nil
+	}
+	c := &call{sender: s, conn: conn, batches: batches}
+	c.sort()
+	for _, a := range c.batches {
+		c.bytes += len(a.Batch)
+		s.sent.add(a)
+	}
+	s.requests++
+	s.bytes += c.bytes
+	return c
+}
+
+// takeSent returns the batch that the next result of a partition belongs to, or nil.
+func (s *sender) takeSent(p metadata.PartitionID) *replica.Append {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stray {
+		return nil
+	}
+	return s.sent.take(p)
+}
+
+// abandon ends a connection whose results don't match the sent batches.
+func (s *sender) abandon(conn *kafka.Conn) {
+	s.mu.Lock()
+	s.stray = true
+	s.mu.Unlock()
+	conn.Close()
+}
+
+// ended removes a request from those in flight.
+func (s *sender) ended(c *call) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.requests--
+	s.bytes -= c.bytes
+	retry.Wake(s.wake)
+}
+
+// rejectSent rejects the batches that have no result at the end of a connection. The queued ones fail with them: on the next
+// connection they would be stored first.
+func (s *sender) rejectSent(err error) {
+	s.mu.Lock()
+	batches := s.sent.removeAll()
+	if len(batches) > 0 {
+		batches = append(batches, s.queue.removeAll()...)
+	}
+	if s.stray {
+		err, s.stray = errStrayResult, false
+	}
+	s.mu.Unlock()
+	s.refuse(batches, err)
+}
+
+func (s *sender) refuse(batches []*replica.Append, err error) {
+	if len(batches) > 0 {
+		refuse(batches, unreachable(s.remote.to, err))
+	}
+}
+
+func (s *sender) refuseQueued(err error) {
+	s.mu.Lock()
+	batches := s.queue.removeAll()
+	s.mu.Unlock()
+	s.refuse(batches, err)
+}

@@ -1,0 +1,103 @@
+package dialer
+
+import (
+	"errors"
+	"net"
+	"os"
+	"time"
+
+	"cistern/bridge/netutil/progress"
+)
+
+// conn is a TCP connection that reports its traffic and its activity to its Dialer.
+type conn struct {
+	net.Conn
+	dialer *Dialer
+	opened time.Time
+	isIPv6 bool
+
+	// dialer.mu guards the fields below.
+	usage        usage
+	pendingSince time.Time     // the last write at which all earlier bytes were acknowledged
+	isUpstream   bool          // the handshake with the proxy is over, if there is one
+	firstWrite   time.Time     // to the upstream
+	roundTrip    time.Duration // from firstWrite to the first bytes of the response; 0 before them
+}
+
+func newConn(d *Dialer, nc net.Conn) *conn {
+	remote, ok := nc.RemoteAddr().(*net.TCPAddr)
+	return &conn{Conn: nc, dialer: d, opened: time.Now(), isIPv6: ok && remote.IP.To4() == nil}
+}
+
+// reachUpstream notes that all further bytes are from or to the upstream, and not a proxy.
+func (c *conn) reachUpstream() {
+	c.dialer.mu.Lock()
+	defer c.dialer.mu.Unlock()
+	c.isUpstream = true
+}
+
+// NetConn returns the underlying connection, like tls.Conn.NetConn.
+func (c *conn) NetConn() net.Conn { return c.Conn }
+
+func (c *conn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	isFromPeer := !errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, net.ErrClosed) // bytes, FIN or RST
+	if isFromPeer {
+		c.noteRead(n)
+	}
+	return n, err
+}
+
+func (c *conn) noteRead(n int) {
+	d, now := c.dialer, time.Now()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	c.usage.addRead(n)
+	if !c.isUpstream {
+		return
+	}
+	d.heardAt, d.askedAt = now, time.Time{}
+	if c.roundTrip == 0 && !c.firstWrite.IsZero() {
+		c.roundTrip = now.Sub(c.firstWrite)
+	}
+}
+
+// Write counts the bytes before it sends them. A rate limiter charges bytes twice if they are counted after their response,
+// which may arrive before Write returns.
+func (c *conn) Write(b []byte) (int, error) {
+	c.noteWrite(len(b))
+	n, err := c.Conn.Write(b)
+	if n < len(b) {
+		c.dialer.mu.Lock()
+		c.usage.payload.sent -= int64(len(b) - n)
+		c.dialer.mu.Unlock()
+	}
+	return n, err
+}
+
+func (c *conn) noteWrite(n int) {
+	d, now, pending := c.dialer, time.Now(), progress.Of(c.Conn).Pending
+	d.noteAsked(now)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	c.usage.addWrite(n)
+	if pending == 0 {
+		c.pendingSince = now
+	}
+	if c.isUpstream && c.firstWrite.IsZero() {
+		c.firstWrite = now
+	}
+}
+
+func (c *conn) Close() error {
+	d := c.dialer
+	d.mu.Lock()
+	if _, isOpen := d.open[c]; isOpen {
+		delete(d.open, c)
+		last := progress.Of(c.Conn)
+		d.noteEnd(c.opened, last)
+		d.closed.add(c.usage.final(last, c.isIPv6))
+	}
+	d.mu.Unlock()
+	return c.Conn.Close()
+}

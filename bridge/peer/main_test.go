@@ -1,9 +1,0 @@
-package peer
-
-import (
-	"testing"
-
-	"cistern/bridge/leaktest"
-)
-
-func TestMain(m *testing.M) { leaktest.Main(m) }

@@ -1,0 +1,143 @@
+package record
+
+import (
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"cistern/bridge/mqtt/packet"
+	share "cistern/gossip/base/quota"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// Message is an MQTT message on its way to subscribers. Subscribers share it, and it never changes.
+type Message struct {
+	Topic      string
+	Client     string       // client id of the publisher, if the record has it
+	Holder     share.Holder // of a retained message, if the record has it
+	Payload    []byte
+	QoS        byte
+	Retain     bool
+	Time       time.Time // when a gateway received it, by the clock of that gateway
+	ClockUnset bool      // that clock was not set: see batch.HeaderClock
+	Expires    time.Time // zero if it never expires
+	Properties packet.Properties
+	Command    *Command // nil unless the message is a command from upstream
+
+	// Partition and Offset are the place of the record. Partition is empty for messages without a
+	// record, such as $SYS.
+	Partition metadata.PartitionID
+	Offset    int64
+	// Size is the memory that the message takes in a queue, in bytes.
+	Size int
+	// Queues is the number of subscribers' queues that have the message. It is the only field that changes.
+	Queues atomic.Int32
+}
+
+// Overhead is the size of a Message beside its payload, topic and headers, in bytes.
+const Overhead = 512
+
+// headerOverhead is the size of a user property beside its name and value.
+const headerOverhead = 5
+
+// FromRecord returns the message of a record of partition p. topic has to be TopicOf(r). It copies
+// the record's memory.
+func FromRecord(p metadata.PartitionID, r *batch.Record, topic string) *Message {
+	m := &Message{Topic: topic, Payload: append([]byte(nil), r.Value...), QoS: 1, Partition: p, Offset: r.Offset,
+		Time: time.UnixMilli(r.Timestamp), ClockUnset: r.ClockMark() != nil}
+	m.Size = Overhead + len(topic) + len(m.Payload)
+	for i := range r.Headers {
+		m.setHeader(r.Headers[i].Key, r.Headers[i].Value)
+		m.Size += headerOverhead + len(r.Headers[i].Key) + len(r.Headers[i].Value)
+	}
+	if p.Stream == metadata.OrdersStream { // in other streams, a Kafka client with the right to mirror could set these headers
+		m.setCommand(r)
+	}
+	m.SetExpires()
+	return m
+}
+
+func (m *Message) setCommand(r *batch.Record) {
+	if id := header(r, HeaderCommand); id != nil {
+		m.Command = &Command{Device: string(header(r, HeaderDevice)), After: ParseBarrier(string(header(r, HeaderAfter)))}
+		m.Properties.AddUser(HeaderCommand, string(id))
+	}
+}
+
+// SetExpires sets Expires from Time and the expiry interval. If the clock was unset, the interval
+// begins now.
+func (m *Message) SetExpires() {
+	if !m.Properties.Has(packet.MessageExpiryInterval) {
+		return
+	}
+	begin := m.Time
+	if m.ClockUnset {
+		begin = time.Now()
+	}
+	m.Expires = begin.Add(m.expiry())
+}
+
+// expiry is the lifetime that the publisher gave the message.
+func (m *Message) expiry() time.Duration {
+	return time.Duration(m.Properties.Number(packet.MessageExpiryInterval, 0)) * time.Second
+}
+
+func (m *Message) setHeader(name string, value []byte) {
+	id := PropertyOf(name)
+	// A second header content-type is a user property. The first one is taken for the content type,
+	// even if it was a user property, too: the record does not show the difference.
+	if id == packet.ContentType && m.Properties.Has(id) {
+		id = 0
+	}
+	switch id {
+	case packet.ContentType, packet.ResponseTopic, packet.CorrelationData:
+		isValid := id == packet.CorrelationData || isText(value) && (id == packet.ContentType || IsTopic(string(value)))
+		if isValid && len(value) <= packet.StringBytesMax {
+			m.Properties.SetField(id, append([]byte(nil), value...))
+		}
+		return
+	case packet.PayloadFormatIndicator:
+		m.Properties.SetNumber(id, 1)
+		return
+	case packet.MessageExpiryInterval:
+		if seconds, err := strconv.ParseUint(string(value), 10, 32); err == nil {
+			m.Properties.SetNumber(id, uint32(seconds))
+		}
+		return
+	}
+	switch name {
+	case HeaderQoS:
+		if len(value) == 1 {
+			m.QoS = min(2, value[0]-'0')
+		}
+	case HeaderRetain:
+		m.Retain = true
+	case HeaderClient:
+		m.Client = string(value)
+	case headerUser:
+		m.Holder.User = string(value)
+	case headerAddress:
+		m.Holder.Address = string(value)
+	default:
+		if !IsReserved(name) && len(name) <= packet.StringBytesMax && len(value) <= packet.StringBytesMax && isText(UnsafeBytes(name)) && isText(value) {
+			m.Properties.AddUser(name, string(value))
+		}
+	}
+}
+
+// Expired reports whether the message may not be delivered any more.
+func (m *Message) Expired(now time.Time) bool {
+	return !m.Expires.IsZero() && !now.Before(m.Expires)
+}
+
+// Publish returns the packet that delivers m, at QoS 0 and without the retain flag.
+func (m *Message) Publish(now time.Time) packet.Publish {
+	p := packet.Publish{Topic: UnsafeBytes(m.Topic), Payload: m.Payload, Properties: m.Properties}
+	if !m.Expires.IsZero() {
+		// If the clock is wrong, the rest could be longer than the whole interval.
+		rest := min(max(0, m.Expires.Sub(now)), m.expiry())
+		p.Properties.SetNumber(packet.MessageExpiryInterval, uint32((rest+time.Second-1)/time.Second)) // rounded up
+	}
+	return p
+}

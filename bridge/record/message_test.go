@@ -1,0 +1,43 @@
+package record
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// A subscriber gets the properties that the publisher has set, also a user property named like the
+// header of another one.
+func TestProperties(t *testing.T) {
+	sent := packet.Publish{Topic: []byte("t"), Payload: []byte("x")}
+	sent.Properties.SetField(packet.ContentType, []byte("text"))
+	sent.Properties.SetField(packet.ResponseTopic, []byte("answers"))
+	sent.Properties.SetField(packet.CorrelationData, []byte{0, 1})
+	sent.Properties.SetNumber(packet.PayloadFormatIndicator, 1)
+	sent.Properties.AddUser("a", "1")
+	sent.Properties.AddUser("content-type", "other")
+	sent.Properties.AddUser("a", "2")
+	var m Mapper
+	got := FromRecord(metadata.PartitionID{}, m.Make(&sent, &Form{Key: sent.Topic}, time.Now()), "t").Publish(time.Now())
+	if want := sent.AppendTo(nil, packet.V5); !bytes.Equal(got.AppendTo(nil, packet.V5), want) {
+		t.Errorf("got the properties %+v, want %+v", got.Properties, sent.Properties)
+	}
+}
+
+// Headers of records from Kafka clients may have any bytes. Subscribers get only those that a packet may have.
+func TestBinaryHeaders(t *testing.T) {
+	r := &batch.Record{Headers: []batch.RecordHeader{{Key: "a", Value: []byte{0xff}}, {Key: "b\xff", Value: []byte("1")}, {Key: "c", Value: []byte{0}},
+		{Key: "content-type", Value: []byte{0xff}}, {Key: "mqtt.response-topic", Value: []byte("a/#")}, {Key: "mqtt.correlation-data", Value: []byte{0xff}}, {Key: "d"}}}
+	var want packet.Properties
+	want.SetField(packet.CorrelationData, []byte{0xff})
+	want.AddUser("d", "")
+	got := FromRecord(metadata.PartitionID{}, r, "t").Publish(time.Now())
+	expected := packet.Publish{Topic: []byte("t"), Properties: want}
+	if !bytes.Equal(got.AppendTo(nil, packet.V5), expected.AppendTo(nil, packet.V5)) {
+		t.Errorf("got the properties %+v, want %+v", got.Properties, want)
+	}
+}

@@ -1,0 +1,49 @@
+package record
+
+import (
+	"bytes"
+	"slices"
+	"strconv"
+
+	"cistern/segstore/batch"
+)
+
+// Numbered identifies a QoS 2 message of a client. The client uses the packet id again after
+// PUBCOMP. The number is never used again.
+type Numbered struct {
+	PacketID uint16
+	Number   uint32
+}
+
+// appendID appends the value of headerID: the packet id, a dot, and the number as hexadecimal
+// digits.
+func appendID(dst []byte, id uint16, number uint32) []byte {
+	dst = append(strconv.AppendUint(dst, uint64(id), 10), '.')
+	return strconv.AppendUint(dst, uint64(number), 16)
+}
+
+// NumberedOf returns the identity of a record's QoS 2 message. ok is false if the record has none,
+// or is from another client.
+func NumberedOf(r *batch.Record, client string) (n Numbered, ok bool) {
+	isClient := false
+	for i := range r.Headers {
+		switch h := &r.Headers[i]; h.Key {
+		case HeaderClient:
+			isClient = string(h.Value) == client
+		case headerID:
+			id, number, _ := bytes.Cut(h.Value, []byte{'.'})
+			a, err := strconv.ParseUint(string(id), 10, 16)
+			b, err2 := strconv.ParseUint(string(number), 16, 32)
+			n, ok = Numbered{uint16(a), uint32(b)}, err == nil && err2 == nil
+		}
+	}
+	return n, ok && isClient
+}
+
+// IsNumbered reports whether a record has the identity of a QoS 2 message of any client.
+func IsNumbered(r *batch.Record) bool {
+	has := func(name string) bool {
+		return slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == name })
+	}
+	return has(headerID) && has(HeaderClient)
+}

@@ -1,0 +1,167 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"cistern/cross/internal/load"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/smallboard"
+	"cistern/gossip/base/retry"
+)
+
+const payloadBytes = 256
+
+// bench has the settings of all measurements, and their comparison.
+type bench struct {
+	dir        string
+	programs   map[string]string // paths, by name
+	warmup     time.Duration     // load before a cell with messages
+	settle     time.Duration     // pause before a cell without messages
+	duration   time.Duration     // of a cell
+	comparison rig.Comparison
+}
+
+// result is the measurement of one server with one load.
+type result struct {
+	load.Result
+	cell          cell
+	server        server
+	startTime     time.Duration
+	before, after counters
+	err           error // if not nil, the figures are not valid
+}
+
+// cpu returns the seconds of processor time of all processes.
+func (r *result) cpu() float64     { return (r.after.CPU - r.before.CPU).Seconds() }
+func (r *result) seconds() float64 { return r.after.at.Sub(r.before.at).Seconds() }
+
+// packetsPerSecond is negative if the packets were not counted.
+func (r *result) packetsPerSecond() float64 {
+	if r.after.packets < 0 {
+		return -1
+	}
+	return float64(r.after.packets-r.before.packets) / r.seconds()
+}
+
+func (r *result) failure() string {
+	if errors.Is(r.err, errOutOfMemory) {
+		return errOutOfMemory.Error()
+	}
+	return "failed"
+}
+
+// run measures and prints a table. It goes on after a cell has failed, and returns the errors of all cells.
+func (b *bench) run(ctx context.Context, t table) (err error) {
+	fmt.Printf("\n### %s\n\n", t.title)
+	on := machine{dir: b.dir}
+	if t.isBoard {
+		board, err := smallboard.New()
+		if err != nil {
+			fmt.Printf("--- SKIP: %v.\n", err) // as in go test, so that make verify notices it
+			return nil
+		}
+		defer board.Close()
+		fmt.Println(board)
+		on = machine{dir: board.Dir, commandPrefix: board.CommandPrefix}
+	}
+	fmt.Println(t.remark)
+	t.printHeader()
+	for _, row := range t.rows {
+		if ctx.Err() != nil {
+			break
+		}
+		err = errors.Join(err, b.runRow(ctx, on, t, row))
+	}
+	return err
+}
+
+func (b *bench) runRow(ctx context.Context, on machine, t table, row row) (err error) {
+	var results []*result
+	for _, s := range row.servers {
+		r := &result{cell: row.cell, server: s}
+		if row.cell.clients == 0 {
+			r.err = inOwnNetwork(on, func(on machine) error { return b.measure(ctx, on, r) })
+		} else {
+			r.err = b.measure(ctx, on, r)
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if r.err != nil && !errors.Is(r.err, errOutOfMemory) {
+			err = errors.Join(err, fmt.Errorf("%s, %s, %s: %w", t.name, r.cell, s.name, r.err))
+		}
+		results = append(results, r)
+		t.printRow(r, results[0])
+	}
+	for _, ours := range results {
+		for _, peer := range results {
+			if ours.server.program == cistern && peer.server.program != cistern && peer.err == nil {
+				b.compare(t, ours, peer)
+			}
+		}
+	}
+	return err
+}
+
+// compare adds the figures that matter for a load to the comparison.
+func (b *bench) compare(t table, ours, peer *result) {
+	name := fmt.Sprint(t.name, " ", ours.cell)
+	if ours.server.name != cistern {
+		name += " of " + ours.server.name
+	}
+	cost := func(kind string, value func(*result) float64) {
+		b.comparison.Cost(name, kind, value(ours), peer.server.name, value(peer))
+	}
+	switch {
+	case ours.err != nil:
+		b.comparison.Speed(name+", "+ours.failure(), 0, peer.server.name, 1)
+	case ours.cell.clients == 0:
+		name = "site at rest"
+		cost("packets", (*result).packetsPerSecond)
+		cost("CPU", (*result).cpu)
+	case ours.cell.inFlight == 0:
+		name = fmt.Sprint(ours.cell.clients, " connections")
+		cost("memory", func(r *result) float64 { return float64(r.before.RSS) })
+		cost("CPU", (*result).cpu)
+	case ours.cell.rate > 0:
+		cost("median latency", func(r *result) float64 { return r.Percentile(50).Seconds() })
+	default:
+		b.comparison.Speed(name, ours.PerSecond(), peer.server.name, peer.PerSecond())
+	}
+}
+
+// measure starts r.server, puts the load r.cell on it, and fills in the figures of r. It removes the
+// server's data afterwards.
+func (b *bench) measure(ctx context.Context, on machine, r *result) error {
+	p, err := newProcesses(on, b.programs[r.server.program])
+	if err != nil {
+		return err
+	}
+	defer p.stop()
+	began := time.Now()
+	if err := r.server.start(ctx, p); err != nil {
+		return p.explain(fmt.Errorf("starting: %w", err))
+	}
+	r.startTime = time.Since(began)
+
+	// Called twice. The second call moves the counters of the first one to before.
+	atStartAndEnd := func() { r.before, r.after = r.after, p.counters() }
+	switch c := r.cell; {
+	case c.clients == 0:
+		_ = retry.Sleep(ctx, b.settle) // the next Sleep returns the error
+		atStartAndEnd()
+		err = retry.Sleep(ctx, b.duration)
+		atStartAndEnd()
+	case c.inFlight == 0:
+		err = load.Idle(ctx, p.addresses[0], c.clients, b.settle, b.duration, atStartAndEnd)
+	default:
+		r.Result, err = load.Run(ctx, load.Load{
+			Addresses: p.addresses, Clients: c.clients, InFlight: c.inFlight, Size: payloadBytes,
+			Rate: float64(c.rate), Warmup: b.warmup, Duration: b.duration, AtStartAndEnd: atStartAndEnd,
+		})
+	}
+	return p.explain(errors.Join(err, r.after.err))
+}

@@ -1,0 +1,130 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+)
+
+const (
+	members             = 3
+	streamPartitionsMax = 1000 // a round number below metadata.PartitionsMax
+)
+
+func freeAddresses(n int) (all []string, err error) {
+	all = make([]string, n)
+	for i := 0; i < n && err == nil; i++ {
+		all[i], err = rig.FreeAddress()
+	}
+	return all, err
+}
+
+// cisternSite is a site of three gateways. With one partition and no partitioner it has the default stream.
+func cisternSite(name string, partitions int, partitioner string) server {
+	return server{name, cistern, func(ctx context.Context, p *processes) error {
+		key := filepath.Join(p.dir, "site.key")
+		out, err := exec.Command(p.binary, "site", "init", "--key-file", key, "--operator-key", filepath.Join(p.dir, "operator.key")).CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("cistern site init: %w: %s", err, out)
+		}
+		addresses, err := freeAddresses(2 * members)
+		if err != nil {
+			return err
+		}
+		gossip, listen := addresses[:members], addresses[members:]
+		for i := range members {
+			more := fmt.Sprintf("name = \"gateway-%d\"\n[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [\"%s\"]\n%s",
+				i+1, key, gossip[i], listen[i], strings.Join(gossip, `", "`), streamsConfig(partitions, partitioner))
+			if err := p.add(func(address, data string) string { return cisternConfig(address, data) + more }, "run", "--config"); err != nil {
+				return err
+			}
+		}
+		if err := p.awaitConfirm(ctx); err != nil {
+			return err
+		}
+		return awaitSync(ctx, filepath.Join(p.data(0), "cistern.sock"), partitions)
+	}}
+}
+
+// streamsConfig declares streams that have this number of partitions together. All messages go to the first.
+func streamsConfig(partitions int, partitioner string) (config string) {
+	if partitions == 1 && partitioner == "" {
+		return ""
+	}
+	for name := "mqtt"; partitions > 0; name = fmt.Sprint("idle-", partitions) {
+		n := min(partitions, streamPartitionsMax)
+		partitions -= n
+		config += fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n", name, n)
+		if partitioner != "" {
+			config += fmt.Sprintf("partitioner = %q\n", partitioner)
+		}
+	}
+	return config
+}
+
+// awaitSync waits until all partitions have all replicas in sync and are led by their preferred leader.
+func awaitSync(ctx context.Context, socket string, partitions int) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	client := status.NewClient(socket)
+	var cause error
+	for {
+		d, err := client.Status(ctx)
+		if err == nil {
+			if err = checkSync(d, partitions); err == nil {
+				return nil
+			}
+		}
+		if ctx.Err() == nil {
+			cause = err
+		}
+		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
+			return errors.Join(err, cause)
+		}
+	}
+}
+
+// checkSync returns an error that names the first partition for which awaitSync waits.
+func checkSync(d *status.Document, partitions int) error {
+	for _, s := range d.Streams {
+		if metadata.IsTable(s.Name) {
+			continue // not declared: the site creates these later
+		}
+		for _, p := range s.Partitions {
+			if len(p.ISR) != members || p.UnderReplicated || p.Leader != p.Replicas[0] {
+				return fmt.Errorf("%s/%d has the replicas %v, the ISR %v and the leader %q", s.Name, p.Partition, p.Replicas, p.ISR, p.Leader)
+			}
+			partitions--
+		}
+	}
+	if partitions != 0 {
+		return fmt.Errorf("%d partitions are missing", partitions)
+	}
+	return nil
+}
+
+// natsCluster is a JetStream cluster of three servers. With sync_interval "always", a PUBACK means that
+// two of them have synced the message in their raft log. There are no subscribers, so NATS does not store
+// messages outside of the raft log. This is a little less work than in normal use.
+var natsCluster = server{"nats", nats, func(ctx context.Context, p *processes) error {
+	routes, err := freeAddresses(members)
+	if err != nil {
+		return err
+	}
+	for _, route := range routes {
+		more := fmt.Sprintf("cluster { name: bench, listen: %q, routes: [nats://%s] }\n", route, strings.Join(routes, ", nats://"))
+		if err := p.add(func(address, data string) string { return natsConfig(members)(address, data) + more }, "-c"); err != nil {
+			return err
+		}
+	}
+	return p.awaitConfirm(ctx)
+}}

@@ -1,4 +1,0 @@
-// Package build has tests of the whole module. They check that imports follow ARCHITECTURE.md, that every
-// package has a doc comment, that links lead somewhere, and that the agent links neither test code nor cgo.
-// Command is shared by the benchmarks.
-package build

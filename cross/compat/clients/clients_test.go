@@ -1,0 +1,221 @@
+//go:build verify
+
+package clients
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"cistern/cross/internal/guarantees"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/rig/rigtest"
+	"cistern/gossip/base/await"
+)
+
+// library is an MQTT library.
+type library struct {
+	name     string
+	versions string   // of MQTT; 4 means 3.1.1
+	command  []string // runs its program in the folder programs
+}
+
+var testedLibraries = []library{
+	{"mosquitto_pub", "45", []string{"bash", "mosquitto.sh"}},
+	{"paho for Go", "4", []string{libraries + "/go"}},
+	{"autopaho", "5", []string{libraries + "/go"}},
+	{"paho for Python", "45", []string{"python3", "paho_mqtt.py"}},
+	{"aiomqtt", "45", []string{"python3", "aiomqtt_.py"}},
+	{"MQTT.js", "45", []string{"node", "mqttjs.js"}},
+	{"paho for Java", "4", java("PahoV3")},
+	{"paho for Java", "5", java("PahoV5")},
+	{"HiveMQ client", "45", java("HiveMQ")},
+	{"Node-RED", "45", []string{"node", "nodered.js"}},
+}
+
+// java returns the command for a Java program. Java compiles it before it runs it.
+func java(program string) []string {
+	return []string{"java", "-XX:TieredStopAtLevel=1", "-Xmx64m", "-cp", libraries + "/java/*", program + ".java"}
+}
+
+var (
+	libraries, _ = filepath.Abs("../../../build/clients")
+	programs     rig.Programs
+)
+
+func TestMain(m *testing.M) {
+	rigtest.Main(m, func(ctx context.Context, dir string) error {
+		out, err := exec.CommandContext(ctx, "go", "build", "-C", "programs", "-o", libraries+"/go", ".").CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("building the program for the Go libraries: %w\n%s", err, out)
+		}
+		programs, err = rig.BuildPrograms(ctx, dir)
+		return err
+	}, nil)
+}
+
+// faults are the faults of the gateway that all clients publish to.
+var faults = []struct {
+	name       string
+	begin, end func(t *testing.T, g, other *rig.Gateway)
+}{
+	{"killed",
+		func(_ *testing.T, g, _ *rig.Gateway) { g.Kill() },
+		func(t *testing.T, g, _ *rig.Gateway) { rigtest.Must(t, g.Start(t.Context())) }},
+	{"paused",
+		func(t *testing.T, g, _ *rig.Gateway) {
+			rigtest.Must(t, syscall.Kill(g.Process().PID(), syscall.SIGSTOP))
+		},
+		func(t *testing.T, g, _ *rig.Gateway) {
+			rigtest.Must(t, syscall.Kill(g.Process().PID(), syscall.SIGCONT))
+		}},
+	{"evacuated",
+		func(t *testing.T, g, other *rig.Gateway) { run(t, other, "site", "evacuate", g.Name) },
+		func(t *testing.T, g, other *rig.Gateway) { run(t, other, "site", "evacuate", g.Name, "--undo") }},
+}
+
+func run(t *testing.T, g *rig.Gateway, args ...string) string {
+	t.Helper()
+	out, err := g.Run(args...)
+	rigtest.Must(t, err)
+	return out
+}
+
+const (
+	readingsBefore = 50  // readings of each client before each fault
+	readings       = 200 // readings of each client for each fault, with those before it
+	interval       = 100 * time.Millisecond
+)
+
+// Each reading that a library has accepted is stored, and its subscriber receives it. With QoS 2 it is
+// stored once. Clients have one address, which leads to another gateway after a fault. (3 min)
+func TestLibrariesLoseNothing(t *testing.T) {
+	for _, folder := range []string{"python", "node_modules", "java"} {
+		if _, err := os.Stat(filepath.Join(libraries, folder)); err != nil {
+			t.Skipf("%v: run `make libraries`", err)
+		}
+	}
+	s, err := rig.StartMembers(t.Context(), programs, 3, "")
+	rigtest.Must(t, err)
+	t.Cleanup(s.Close)
+	publishAt, subscribeAt := movingAddress(t, s.Gateways[0]), movingAddress(t, s.Gateways[1])
+	var clients []*client
+	for _, l := range testedLibraries {
+		for _, version := range l.versions {
+			clients = append(clients, startClient(t, l, string(version), publishAt, subscribeAt))
+		}
+	}
+	for _, c := range clients {
+		await.True(t, func() bool { return c.count("subscribed", "") > 0 }, "the subscription of %s", c.name)
+	}
+	for i, fault := range faults {
+		g, next, last := s.Gateways[i], s.Gateways[(i+1)%3], s.Gateways[(i+2)%3]
+		t.Logf("%s: %s", g.Name, fault.name)
+		for n := range readings {
+			if n == readingsBefore {
+				for _, c := range clients {
+					c.noteFault()
+				}
+				publishAt.Restore(next.Address) // new connections go to the next gateway
+				fault.begin(t, g, next)
+				subscribeAt.Cut()
+				subscribeAt.Restore(last.Address)
+			}
+			for _, c := range clients {
+				c.publish(1+n%2, fmt.Sprintf("%s-%d", fault.name, n))
+			}
+			time.Sleep(interval)
+		}
+		await.Until(func() bool { return !slices.ContainsFunc(clients, (*client).hasReadingInTransit) }) // check reports missing readings
+		fault.end(t, g, next)
+		rigtest.Must(t, s.AwaitInSync(t.Context()))
+		stored := readStored(t, next)
+		for _, c := range clients {
+			c.check(t, fault.name, stored[c.topic])
+		}
+	}
+}
+
+// movingAddress returns a proxy to a gateway, so that clients keep one address. Restore makes new connections go to
+// another gateway.
+func movingAddress(t *testing.T, g *rig.Gateway) *rig.Uplink {
+	u, err := rig.NewUplink()
+	rigtest.Must(t, err)
+	u.Restore(g.Address)
+	t.Cleanup(u.Close)
+	return u
+}
+
+// readStored returns the number of records by topic and reading.
+func readStored(t *testing.T, g *rig.Gateway) map[string]map[string]int {
+	stored := map[string]map[string]int{}
+	for line := range strings.Lines(run(t, g, "tail", "clients/#", "--from", "beginning", "--follow=false", "--json")) {
+		var r struct{ Topic, Value string }
+		rigtest.Must(t, json.Unmarshal([]byte(line), &r))
+		if stored[r.Topic] == nil {
+			stored[r.Topic] = map[string]int{}
+		}
+		stored[r.Topic][r.Value]++
+	}
+	return stored
+}
+
+// noteFault notes which readings were acknowledged before a fault began.
+func (c *client) noteFault() {
+	c.ackedBefore = slices.DeleteFunc(slices.Clone(c.sent), func(r string) bool { return c.count("confirmed", r) == 0 })
+}
+
+// exception returns the exception under which the n-th reading may be stored twice, or "".
+func (c *client) exception(fault string, n int, reading string) guarantees.Exception {
+	isQoS2 := n%2 == 1
+	switch {
+	case slices.Contains(c.ackedBefore, reading):
+		return ""
+	case !isQoS2:
+		return guarantees.DeviceResends
+	case fault == "paused" && n < readingsBefore: // the paused gateway stores it when it continues
+		return guarantees.QoS2Failover
+	}
+	return ""
+}
+
+// check compares the published readings with those that are stored and received.
+func (c *client) check(t *testing.T, fault string, stored map[string]int) {
+	problems := map[string][]string{}
+	c.mu.Lock()
+	reason := c.reason
+	c.reason = ""
+	c.mu.Unlock()
+	for n, r := range c.sent {
+		addIf := func(condition bool, problem string) {
+			if condition {
+				problems[problem] = append(problems[problem], r)
+			}
+		}
+		isQoS2, isRefused := n%2 == 1, c.count("refused", r) > 0
+		addIf(isRefused, "refused")
+		addIf(isRefused && stored[r] == 0, "refused, and not stored")
+		addIf(!isRefused && stored[r] == 0, "missing")
+		addIf(c.count("confirmed", r) > 0 && stored[r] == 0, "confirmed, but missing")
+		addIf(stored[r] > 1 && c.exception(fault, n, r) == "", "stored twice")
+		addIf(stored[r] > 0 && c.count("got", r) == 0, "not received")
+		addIf(isQoS2 && stored[r] == 1 && c.count("got", r) > 1, "received twice")
+	}
+	t.Logf("%-22s %-9s of %d readings: missing %d, stored twice %d, not received %d, received twice %d; refused %d (not stored %d) %s",
+		c.name, fault, len(c.sent), len(problems["missing"]), len(problems["stored twice"]), len(problems["not received"]),
+		len(problems["received twice"]), len(problems["refused"]), len(problems["refused, and not stored"]), reason)
+	for _, problem := range []string{"missing", "confirmed, but missing", "stored twice", "not received"} {
+		if readings := problems[problem]; len(readings) > 0 {
+			t.Errorf("%s, %s: %s: %.300s", c.name, fault, problem, fmt.Sprint(readings))
+		}
+	}
+	c.sent = nil
+}

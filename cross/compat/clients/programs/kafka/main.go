@@ -1,0 +1,56 @@
+// Command kafka is the test program for three Go libraries: franz-go, sarama and kafka-go. The first argument is the
+// library. The others, its input and its output: see doc.go of cross/compat/clients/kafkatools.
+package main
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"iter"
+	"log"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+)
+
+// library has the functions of a program.
+type library struct {
+	list    func(ctx context.Context, bootstrap []string) (topics []string, err error)
+	produce func(ctx context.Context, bootstrap []string, topic string, values iter.Seq[string]) error
+	consume func(ctx context.Context, bootstrap []string, topic, group string) error // until ctx ends
+}
+
+var libraries = map[string]library{
+	"franz-go": {listFranz, produceFranz, consumeFranz},
+	"kafka-go": {listSegmentio, produceSegmentio, consumeSegmentio},
+}
+
+func main() {
+	l, mode, bootstrap, topic := libraries[os.Args[1]], os.Args[2], strings.Split(os.Args[3], ","), os.Args[4]
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	var err error
+	switch mode {
+	case "list":
+		var topics []string
+		topics, err = l.list(ctx, bootstrap)
+		fmt.Println(strings.Join(topics, "\n"))
+	case "produce":
+		err = l.produce(ctx, bootstrap, topic, readLines)
+	case "consume":
+		err = l.consume(ctx, bootstrap, topic, os.Args[5])
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func readLines(yield func(string) bool) {
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan() && yield(lines.Text()); {
+	}
+}
+
+func printRecord(partition int32, offset int64, value []byte) {
+	fmt.Println(partition, offset, string(value))
+}

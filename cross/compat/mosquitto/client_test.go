@@ -1,0 +1,313 @@
+//go:build e2e
+
+package mosquitto
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/net/websocket"
+
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/retry"
+)
+
+// login is how a client connects.
+type login struct {
+	listener       int
+	host           string // may be one that the listener does not have
+	version        packet.Version
+	id             string
+	user, password string // "" for none
+	cert           string // a key of files.certs, or ""
+	maxTLS         uint16 // 0 for the newest
+	keepsSession   bool
+	will           *message
+}
+
+// message is a PUBLISH.
+type message struct {
+	topic, payload string
+	qos            byte
+	retain         bool
+	properties     string // "", or the value of a user property, the content type and the correlation data
+}
+
+func (m message) encodeProperties(p *packet.Properties) {
+	if m.properties != "" {
+		p.AddUser("unit", m.properties)
+		p.SetField(packet.ContentType, []byte(m.properties))
+		p.SetField(packet.CorrelationData, []byte(m.properties))
+	}
+}
+
+// event is something that a client has observed.
+type event struct {
+	kind   packet.Type // CONNACK, SUBACK, PUBACK (also for PUBREC) or PUBLISH; DISCONNECT if the broker has closed the connection
+	result string      // of all but PUBLISH
+	message
+}
+
+func (e event) String() string {
+	if e.kind != packet.TypePublish {
+		return fmt.Sprint(e.kind, " ", e.result)
+	}
+	return fmt.Sprintf("PUBLISH %s %q QoS %d retain %t %s", e.topic, e.payload, e.qos, e.retain, e.properties)
+}
+
+// syncPayload begins the messages with which the harness waits for a broker. They are no events.
+const syncPayload = "sync "
+
+// client is a connection that acknowledges all deliveries, and records events.
+type client struct {
+	conn    net.Conn
+	version packet.Version
+	lastID  uint16
+	closed  chan struct{}
+	changed chan struct{} // gets a value after each packet
+
+	mu        sync.Mutex // also for writes
+	events    []event
+	responses int // to the packets of this client that need one
+	requests  int
+	syncs     map[string]bool // the payloads and topics of sync messages that have arrived
+	isLeaving bool
+}
+
+func dial(l *listener, port int, f *files, in login) (net.Conn, error) {
+	address := net.JoinHostPort(in.host, fmt.Sprint(port))
+	conn, err := net.DialTimeout("tcp", address, await.Limit)
+	if err != nil {
+		return nil, err
+	}
+	if l.tls != nil {
+		config := &tls.Config{RootCAs: f.ca.Pool, ServerName: "localhost", MaxVersion: in.maxTLS}
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return new(f.certs[in.cert]), nil }
+		return tls.Client(conn, config), nil
+	}
+	if !l.websocket {
+		return conn, nil
+	}
+	config, err := websocket.NewConfig("ws://"+address+"/mqtt", "http://"+address)
+	if err != nil {
+		return nil, err
+	}
+	config.Protocol = []string{"mqtt"}
+	ws, err := websocket.NewClient(config, conn)
+	if err != nil {
+		conn.Close()
+		return nil, err
+	}
+	ws.PayloadType = websocket.BinaryFrame
+	return ws, nil
+}
+
+// connect logs in. The client is nil if it was rejected, at any layer.
+func connect(l *listener, port int, f *files, in login) (*client, event) {
+	rejected := event{kind: packet.TypeConnack, result: "rejected"}
+	conn, err := dial(l, port, f, in)
+	if err != nil {
+		return nil, rejected
+	}
+	_ = conn.SetDeadline(time.Now().Add(await.Limit))
+	_, _ = conn.Write(in.packet()) // the read has the error
+	reader := packet.NewReader(conn, packet.RemainingLengthMax, nil)
+	var ack packet.Connack
+	if h, body, err := reader.Next(); err != nil || h.Type != packet.TypeConnack || ack.Decode(in.version, body) != nil || ack.Reason != packet.Success {
+		conn.Close()
+		return nil, rejected
+	}
+	_ = conn.SetDeadline(time.Time{})
+	c := &client{conn: conn, version: in.version, closed: make(chan struct{}), changed: make(chan struct{}, 1), syncs: map[string]bool{}}
+	go c.read(reader)
+	return c, event{kind: packet.TypeConnack, result: fmt.Sprint("accepted, session ", ack.SessionPresent)}
+}
+
+func (in login) packet() []byte {
+	p := packet.Connect{Version: in.version, ClientID: []byte(in.id), CleanStart: !in.keepsSession,
+		HasUserName: in.user != "", UserName: []byte(in.user), HasPassword: in.password != "", Password: []byte(in.password)}
+	if in.keepsSession && in.version == packet.V5 {
+		p.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
+	}
+	if w := in.will; w != nil {
+		p.HasWill, p.Will = true, packet.Will{Topic: []byte(w.topic), Payload: []byte(w.payload), QoS: w.qos, Retain: w.retain}
+	}
+	return p.AppendTo(nil)
+}
+
+func (c *client) read(in *packet.Reader) {
+	defer close(c.closed)
+	defer c.conn.Close()
+	for {
+		h, body, err := in.Next()
+		c.mu.Lock()
+		if err == nil {
+			err = c.handle(h, body)
+		}
+		if err != nil && !c.isLeaving {
+			c.events = append(c.events, event{kind: packet.TypeDisconnect})
+		}
+		c.mu.Unlock()
+		if retry.Wake(c.changed); err != nil {
+			return
+		}
+	}
+}
+
+// handle handles a packet. mu is held.
+func (c *client) handle(h packet.Header, body []byte) error {
+	var ack packet.Ack
+	switch h.Type {
+	case packet.TypePublish:
+		return c.receive(h, body)
+	case packet.TypeSuback:
+		var p packet.Suback
+		c.responses++
+		err := p.Decode(c.version, body)
+		c.events = append(c.events, event{kind: h.Type, result: fmt.Sprint(p.Reasons)})
+		return err
+	case packet.TypePingresp, packet.TypeUnsuback, packet.TypePubcomp:
+		c.responses++
+		return nil
+	case packet.TypePuback, packet.TypePubrec, packet.TypePubrel:
+		if err := ack.Decode(c.version, body); err != nil {
+			return err
+		}
+	default:
+		return fmt.Errorf("got %s", h.Type)
+	}
+	if h.Type == packet.TypePubrel {
+		return c.ack(packet.TypePubcomp, ack.PacketID)
+	}
+	if ack.PacketID != syncID {
+		c.events = append(c.events, event{kind: packet.TypePuback, result: ack.Reason.String()})
+	}
+	if h.Type == packet.TypePubrec && !ack.Reason.Failed() {
+		return c.ack(packet.TypePubrel, ack.PacketID)
+	}
+	c.responses++
+	return nil
+}
+
+func (c *client) receive(h packet.Header, body []byte) error {
+	var p packet.Publish
+	if err := p.Decode(c.version, h.Flags, body); err != nil {
+		return err
+	}
+	m := message{topic: string(p.Topic), payload: string(p.Payload), qos: p.QoS, retain: p.Retain}
+	for name, value := range p.Properties.Users() {
+		m.properties += fmt.Sprintf("%s=%s ", name, value)
+	}
+	m.properties += string(p.Properties.Field(packet.ContentType)) + string(p.Properties.Field(packet.CorrelationData))
+	if strings.HasPrefix(m.payload, syncPayload) {
+		c.syncs[m.payload], c.syncs[m.topic] = true, true
+	} else {
+		c.events = append(c.events, event{kind: packet.TypePublish, message: m})
+	}
+	if p.QoS == 0 {
+		return nil
+	}
+	return c.ack(map[byte]packet.Type{1: packet.TypePuback, 2: packet.TypePubrec}[p.QoS], p.PacketID)
+}
+
+func (c *client) ack(t packet.Type, id uint16) error {
+	_, err := c.conn.Write(packet.AppendAck(nil, c.version, t, id, packet.Success))
+	return err
+}
+
+// send writes packets, of which some need a response. It reports whether these arrive, or the connection ends, in time.
+func (c *client) send(packets []byte, responses int) bool {
+	c.mu.Lock()
+	c.requests += responses
+	_, _ = c.conn.Write(packets) // the reader has the error
+	c.mu.Unlock()
+	return c.await(func() bool { return c.responses >= c.requests })
+}
+
+// patience is how long a client waits for something that a broker owes it.
+var patience = await.Limit
+
+// await reports whether a condition, which is checked with mu held, comes true in time, or the connection ends.
+func (c *client) await(condition func() bool) bool {
+	timeout := time.After(patience)
+	for {
+		c.mu.Lock()
+		ok := condition()
+		c.mu.Unlock()
+		if ok {
+			return true
+		}
+		select {
+		case <-c.closed:
+			return true
+		case <-timeout:
+			return false
+		case <-c.changed:
+		}
+	}
+}
+
+// ping returns when the broker has handled all earlier packets, and the client all that the broker had sent before.
+func (c *client) ping() bool { return c.send(packet.AppendPingreq(nil), 1) }
+
+const syncID = 0xffff // the packet id of a sync message
+
+// publish sends messages in one write, and waits for their acknowledgments.
+func (c *client) publish(all ...message) bool {
+	var packets []byte
+	responses := 0
+	for _, m := range all {
+		p := packet.Publish{Topic: []byte(m.topic), Payload: []byte(m.payload), QoS: m.qos, Retain: m.retain}
+		if m.qos > 0 {
+			c.lastID++
+			p.PacketID = c.lastID
+			responses++
+		}
+		if strings.HasPrefix(m.payload, syncPayload) {
+			p.PacketID = syncID
+		}
+		m.encodeProperties(&p.Properties)
+		packets = p.AppendTo(packets, c.version)
+	}
+	return c.send(packets, responses) && c.ping()
+}
+
+func (c *client) subscribe(filter string, options packet.Options) bool {
+	c.lastID++
+	p := packet.Subscribe{PacketID: c.lastID}
+	p.Add(filter, options)
+	return c.send(p.AppendTo(nil, c.version), 1)
+}
+
+func (c *client) unsubscribe(filter string) bool {
+	c.lastID++
+	p := packet.Unsubscribe{PacketID: c.lastID}
+	p.Add(filter)
+	return c.send(p.AppendTo(nil, c.version), 1)
+}
+
+// leave ends the connection, and waits until the broker has closed it. Without a DISCONNECT the broker publishes the will.
+func (c *client) leave(isPolite bool) bool {
+	c.mu.Lock()
+	c.isLeaving = true
+	if half, ok := c.conn.(interface{ CloseWrite() error }); ok && !isPolite {
+		_ = half.CloseWrite()
+	} else {
+		_, _ = c.conn.Write((&packet.Disconnect{}).AppendTo(nil, c.version))
+	}
+	c.mu.Unlock()
+	return c.await(func() bool { return false })
+}
+
+// take returns the events since the last call.
+func (c *client) take() (all []event) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	all, c.events = c.events, nil
+	return all
+}

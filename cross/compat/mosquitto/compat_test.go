@@ -1,0 +1,210 @@
+//go:build e2e
+
+package mosquitto
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/mqtt/mosquittotest"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/rig/rigtest"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/transport/sitekey"
+)
+
+// binary is the path of the compiled gateway.
+var binary string
+
+func TestMain(m *testing.M) {
+	rigtest.Main(m, func(ctx context.Context, dir string) error {
+		binary = filepath.Join(dir, "cistern")
+		return rig.Build(ctx, "../../..", dir, "cistern/agent/cistern")
+	}, nil)
+}
+
+const scriptLength = 80
+
+// The fixed seeds have a reported difference, several listeners without a bridge (twice), and several with one.
+func TestStandalone(t *testing.T) { forSeeds(t, 1, 1, 3, 5, 4) }
+
+func TestThreeNodes(t *testing.T) { forSeeds(t, 3, 12) }
+
+// forSeeds compares a site of some gateways with Mosquitto. CISTERN_SEED replaces the seeds by one, and CISTERN_COMPAT_SEEDS by
+// that many new ones.
+func forSeeds(t *testing.T, gateways int, seeds ...uint64) {
+	if n, _ := strconv.Atoi(os.Getenv("CISTERN_COMPAT_SEEDS")); n > 0 {
+		for seeds, patience = nil, 20*time.Second; len(seeds) < n; {
+			seeds = append(seeds, rand.Uint64N(1e9))
+		}
+	}
+	if seed, err := strconv.ParseUint(os.Getenv("CISTERN_SEED"), 10, 64); err == nil {
+		seeds, patience = []uint64{seed}, 10*time.Second
+	}
+	for _, seed := range seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			compare(t, seed, gateways)
+		})
+	}
+}
+
+func compare(t *testing.T, seed uint64, gateways int) {
+	rng := rand.New(rand.NewPCG(seed, 0))
+	s := newScenario(rng)
+	probes, script, files := newProbes(rng, s), newScript(rng, s, scriptLength), s.writeFiles(t)
+	original := startMosquitto(t, s, files)
+	imported, isSame := startImport(t, s, files, gateways)
+	if !isSame {
+		checkNotMoreOpen(t, probes, &runner{t: t, broker: original, scenario: s, files: files}, &runner{t: t, broker: imported, scenario: s, files: files})
+		return
+	}
+	mosquitto, cistern := startRunner(t, original, s, files), startRunner(t, imported, s, files)
+	deliveries := 0
+	steps, repeatedWills := slices.Concat(probes, script), map[repeatedWill]bool{}
+	for i, step := range steps {
+		want := mosquitto.run(step, nil)
+		got := cistern.run(step, want)
+		for _, name := range slices.Sorted(maps.Keys(merged(want, got))) {
+			if !matches(&comparison{s, step, name, want[name], got[name], movedWills(steps[:i+1], gateways), repeatedWills}) {
+				t.Fatalf("the script so far:\n%s\n%s got different events\nfrom Mosquitto:\n%s\nfrom Cistern:\n%s",
+					lines(script[:max(0, i+1-len(probes))], step), name, lines(want[name]), lines(got[name]))
+			}
+			deliveries += len(got[name])
+		}
+	}
+	t.Logf("%d logins, %d steps, %d events, bridge: %t", len(probes), len(script), deliveries, s.bridge != nil)
+}
+
+func merged(a, b outcome) outcome {
+	all := maps.Clone(a)
+	maps.Copy(all, b)
+	return all
+}
+
+func lines[T any](all []T, more ...T) (text string) {
+	for _, x := range slices.Concat(all, more) {
+		text += fmt.Sprintln("   ", x)
+	}
+	return text
+}
+
+func checkNotMoreOpen(t *testing.T, probes []step, mosquitto, cistern *runner) {
+	for _, step := range probes {
+		want, got := mosquitto.run(step, nil)[step.client], cistern.run(step, nil)[step.client]
+		if want[0].result == "rejected" && got[0] != want[0] {
+			t.Errorf("%s: Mosquitto rejects it, and Cistern sends %s", step, got[0])
+		}
+	}
+	t.Logf("%d logins; the importer has reported a difference", len(probes))
+}
+
+// newBroker chooses the ports of a broker, and starts the other end of its bridge.
+func newBroker(t *testing.T, name string, s *scenario, gateways int) (b *broker, remote string) {
+	b = &broker{name: name, ports: make([][]int, gateways)}
+	for i := range b.ports {
+		for range s.listeners {
+			b.ports[i] = append(b.ports[i], porttest.Number(t))
+		}
+	}
+	if s.bridge != nil {
+		remote = mosquittotest.Start(t, "set_tcp_nodelay true").Address
+		_, port, _ := net.SplitHostPort(remote)
+		b.remote, _ = strconv.Atoi(port)
+	}
+	return b, remote
+}
+
+func startMosquitto(t *testing.T, s *scenario, f *files) *broker {
+	program, err := rig.FindMosquitto()
+	await.NoError(t, err)
+	b, remote := newBroker(t, "Mosquitto", s, 1)
+	conf := s.write(t, f.dir, b.ports[0], remote)
+	p, err := rig.Start(nil, program, "-c", conf)
+	await.NoError(t, err)
+	t.Cleanup(func() {
+		if p.Kill(); t.Failed() {
+			files, _ := filepath.Glob(filepath.Join(filepath.Dir(conf), "conf.d", "*"))
+			for _, name := range append(files, conf, filepath.Join(f.dir, "acl0"), filepath.Join(f.dir, "acl1")) {
+				text, _ := os.ReadFile(name)
+				t.Logf("%s:\n%s", filepath.Base(name), text)
+			}
+		}
+	})
+	await.True(t, func() bool { return strings.Contains(p.Output(), " running\n") || retry.IsReady(p.Exited()) }, "Mosquitto to start")
+	if retry.IsReady(p.Exited()) {
+		t.Fatalf("Mosquitto did not start:\n%s", p.Output())
+	}
+	return b
+}
+
+// startImport imports the configuration for each gateway, and starts them. isSame is false if the importer has reported a difference.
+func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, isSame bool) {
+	b, remote := newBroker(t, "Cistern", s, gateways)
+	siteTables := newSiteTables(t, gateways)
+	var all []*rig.Gateway
+	for i, ports := range b.ports {
+		dir, err := os.MkdirTemp("", "g") // short enough for a Unix socket
+		await.NoError(t, err)
+		t.Cleanup(func() { os.RemoveAll(dir) })
+		var stdout, stderr bytes.Buffer
+		importer := exec.Command(binary, "import-mosquitto", s.write(t, f.dir, ports, remote))
+		importer.Dir, importer.Stdout, importer.Stderr = dir, &stdout, &stderr
+		isSame = importer.Run() == nil
+		if !isSame && !s.mayDiffer() {
+			t.Fatalf("the importer rejects a configuration that it should convert:\n%s", &stderr)
+		}
+		g, err := rig.NewGatewayAt(binary, fmt.Sprint("g", i), "", dir, filepath.Join(dir, "data"), "", "")
+		await.NoError(t, err)
+		own := fmt.Sprintf("\n[gateway]\nname = %q\ndata = %q\n[status]\nsocket = 's'\n%s", g.Name, g.Data, siteTables[i])
+		writeFile(t, g.ConfigFile(), stdout.String()+own)
+		await.NoError(t, g.Start(t.Context()))
+		t.Cleanup(func() {
+			if g.Kill(); t.Failed() && i == 0 {
+				t.Logf("the import:\n%s\nthe log of %s:\n%s", &stdout, g.Name, g.Process().Output())
+			}
+		})
+		all = append(all, g)
+	}
+	for _, g := range all {
+		await.NoError(t, g.AwaitStatus(await.Context(t), func(d *status.Document) bool { return len(d.MQTT.Listeners) > 0 }))
+	}
+	return b, isSame
+}
+
+// newSiteTables returns the [site] table of each gateway. Its timeouts are long, so that a busy machine causes no failover.
+func newSiteTables(t *testing.T, gateways int) []string {
+	tables := make([]string, gateways)
+	if gateways == 1 {
+		return tables
+	}
+	key, err := sitekey.Generate()
+	await.NoError(t, err)
+	keyFile := filepath.Join(t.TempDir(), "site.key")
+	await.NoError(t, key.Save(keyFile))
+	first := porttest.Reserve(t)
+	for i := range tables {
+		gossip := first
+		if i > 0 {
+			gossip = porttest.Reserve(t)
+		}
+		tables[i] = fmt.Sprintf("[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [%q]\nbootstrap_expect = %d\nreplica_lag_max = '1m'\n"+
+			"[internal]\nprobe_interval = '1m'\nprobe_timeout = '1m'\n", keyFile, gossip, porttest.Reserve(t), first, gateways)
+	}
+	return tables
+}

@@ -1,0 +1,329 @@
+//go:build e2e
+
+package mosquitto
+
+import (
+	"cmp"
+	"crypto/tls"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/bridge/auth/certs/certstest"
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/await"
+)
+
+// pick returns one of the choices.
+func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
+
+func oneIn(rng *rand.Rand, n int) bool { return rng.IntN(n) == 0 }
+
+// The users of the password file, whose password is their name. The observer may use every topic at the first listener. The
+// harness needs it to see what a broker has accepted.
+const observer = "observer"
+
+var users = []string{"alice", "bob", "carol"}
+
+// topics are what the clients publish to. The names of users are among their levels, for patterns in ACLs.
+var topics = []string{"hall/temp", "hall/door", "hall/pump/set", "cloud/events/a", "up/x", "down/y", "state", "alice/out", "bob/out", "status/c1", "status/c3"}
+
+// scenario is a generated configuration. Ports and paths are filled in when it is written.
+type scenario struct {
+	perListener bool
+	listeners   []listener
+	general     []string
+	bridge      []string // the lines below "connection"; nil without a bridge
+	useInclude  bool     // the listeners after the first are in an include_dir
+	acls        [2]string
+}
+
+type listener struct {
+	host      string
+	lines     []string // without security and TLS
+	security  []string // global unless scenario.perListener is set
+	tls       []string
+	websocket bool
+}
+
+func newScenario(rng *rand.Rand) *scenario {
+	s := &scenario{perListener: oneIn(rng, 2), useInclude: oneIn(rng, 3), acls: [2]string{newACL(rng), newACL(rng)}}
+	for i := range 1 + rng.IntN(4) {
+		l := listener{host: "127.0.0.1", security: newSecurity(rng, i == 0)}
+		if i > 0 {
+			l.host, l.websocket = pick(rng, "127.0.0.1", "127.0.0.2"), oneIn(rng, 6)
+			l.lines, l.tls = newListenerLines(rng, l.websocket), newTLS(rng, l.websocket)
+		}
+		s.listeners = append(s.listeners, l)
+	}
+	for _, line := range []string{"queue_qos0_messages true", "persistence false", "max_inflight_messages 20", "retain_available true"} {
+		if oneIn(rng, 4) {
+			s.general = append(s.general, line)
+		}
+	}
+	// If queued QoS 0 messages help to fill its window when a session resumes, Mosquitto 2.0.11 loses as many QoS 1 messages.
+	if slices.Contains(s.general, "queue_qos0_messages true") {
+		s.general = append(s.general, "max_inflight_messages 1000")
+	}
+	if oneIn(rng, 2) {
+		s.bridge = newBridge(rng)
+	}
+	return s
+}
+
+// boolean returns a line with a switch. Mosquitto ignores what follows the value.
+func boolean(rng *rand.Rand, directive string, value bool) string {
+	return fmt.Sprint(directive, pick(rng, " ", "  "), value, pick(rng, "", "", " # a remark", " "))
+}
+
+func newSecurity(rng *rand.Rand, admitsObserver bool) (lines []string) {
+	hasPasswords, isAnonymous := !oneIn(rng, 3), oneIn(rng, 2)
+	if !hasPasswords && (admitsObserver || !oneIn(rng, 4)) {
+		isAnonymous = true
+	}
+	if hasPasswords {
+		lines = append(lines, "password_file DIR/passwd")
+	}
+	if isAnonymous || oneIn(rng, 2) {
+		lines = append(lines, boolean(rng, "allow_anonymous", isAnonymous))
+	}
+	if oneIn(rng, 2) {
+		lines = append(lines, fmt.Sprint("acl_file DIR/acl", rng.IntN(2)))
+	}
+	rng.Shuffle(len(lines), func(i, j int) { lines[i], lines[j] = lines[j], lines[i] })
+	return lines
+}
+
+func newListenerLines(rng *rand.Rand, websocket bool) (lines []string) {
+	if websocket {
+		lines = append(lines, "protocol websockets")
+	}
+	if oneIn(rng, 6) {
+		lines = append(lines, boolean(rng, "use_username_as_clientid", true))
+	}
+	if oneIn(rng, 25) {
+		lines = append(lines, pick(rng, "mount_point tenant/", "max_qos 1")) // the importer reports these
+	}
+	return lines
+}
+
+func newTLS(rng *rand.Rand, websocket bool) []string {
+	if websocket || oneIn(rng, 2) {
+		return nil
+	}
+	if oneIn(rng, 4) { // the layout of Let's Encrypt
+		return []string{"certfile DIR/leaf.crt", "keyfile DIR/leaf.key", "cafile DIR/intermediate.crt"}
+	}
+	lines := []string{"certfile DIR/server.crt", "keyfile DIR/server.key", "cafile DIR/ca.crt"}
+	if oneIn(rng, 4) {
+		lines = append(lines, "tls_version "+pick(rng, "tlsv1.2", "tlsv1.3"))
+	}
+	if !oneIn(rng, 3) {
+		lines = append(lines, boolean(rng, "require_certificate", true), boolean(rng, "use_identity_as_username", oneIn(rng, 2)))
+		if oneIn(rng, 2) {
+			lines = append(lines, "crlfile DIR/ca.crl")
+		}
+	}
+	return lines
+}
+
+func newACL(rng *rand.Rand) string {
+	var lines []string
+	rules := func() {
+		for range rng.IntN(5) {
+			access := pick(rng, "read ", "write ", "readwrite ", "readwrite ", "", "deny ")
+			lines = append(lines, "topic "+access+pick(rng, "#", "#", "hall/#", "hall/+", "+/out", "+/+/set", pick(rng, topics...)))
+		}
+	}
+	rules() // for anonymous clients
+	for _, user := range users {
+		if !oneIn(rng, 5) {
+			lines = append(lines, "", "user "+user)
+			rules()
+		}
+	}
+	for range rng.IntN(3) {
+		lines = append(lines, "pattern "+pick(rng, "read ", "write ", "readwrite ", "deny ")+pick(rng, "%u/#", "status/%c"))
+	}
+	return strings.Join(append(lines, "user "+observer, "topic readwrite #"), "\n") + "\n"
+}
+
+// The topics with which the harness waits for a bridge, in each direction. At QoS 2 nothing can be overtaken by them.
+const syncOut, syncIn = "sync/out", "sync/in"
+
+func newBridge(rng *rand.Rand) []string {
+	lines := []string{"address REMOTE", "remote_clientid plant", "topic " + syncOut + " out 2", "topic " + syncIn + " in 2"}
+	// Patterns with their local prefixes. Each has topics of its own on site.
+	patterns := [][2]string{{"hall/#", ""}, {"events/#", "cloud/"}, {"x", "up/"}, {"down/+", ""}, {"state", ""}, {"alice/#", ""}}
+	rng.Shuffle(len(patterns), func(i, j int) { patterns[i], patterns[j] = patterns[j], patterns[i] })
+	for _, p := range patterns[:1+rng.IntN(4)] {
+		line := fmt.Sprint("topic ", p[0], " ", pick(rng, "in", "out", "out", "both"), " ", rng.IntN(3))
+		if remote := pick(rng, "", remotePrefix); remote != "" || p[1] != "" {
+			line += " " + cmp.Or(p[1], `""`) + " " + cmp.Or(remote, `""`)
+		}
+		lines = append(lines, line)
+	}
+	for _, line := range []string{"bridge_protocol_version " + pick(rng, "mqttv311", "mqttv50"), "bridge_outgoing_retain false", "cleansession true", "notifications false"} {
+		if oneIn(rng, 3) {
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
+
+const remotePrefix = "site7/"
+
+// remoteTopics are the topics that clients of the remote broker publish to.
+func remoteTopics() (all []string) {
+	for _, prefix := range []string{"", remotePrefix} {
+		for _, topic := range []string{"hall/temp", "events/a", "x", "down/y", "state", "alice/out"} {
+			all = append(all, prefix+topic)
+		}
+	}
+	return all
+}
+
+// write writes the configuration for one broker into a directory of its own, and returns its path. The files that it names are
+// in dir, and remote is the address of the other end of its bridge.
+func (s *scenario) write(t *testing.T, dir string, ports []int, remote string) string {
+	own := t.TempDir()
+	lines := slices.Concat([]string{"user root", "set_tcp_nodelay true", fmt.Sprint("per_listener_settings ", s.perListener)}, s.general)
+	if !s.perListener {
+		lines = append(lines, s.listeners[0].security...)
+	}
+	var included []string
+	for i, l := range s.listeners {
+		block := slices.Concat([]string{"", fmt.Sprint("listener ", ports[i], " ", l.host)}, l.lines, l.tls)
+		if s.perListener {
+			block = append(block, l.security...)
+		}
+		if s.useInclude && i > 0 {
+			included = append(included, block...)
+		} else {
+			lines = append(lines, block...)
+		}
+	}
+	if s.bridge != nil {
+		lines = slices.Concat(lines, []string{"", "connection up"}, s.bridge)
+	}
+	fill := strings.NewReplacer("DIR", dir, "REMOTE", remote)
+	if included != nil {
+		await.NoError(t, os.Mkdir(filepath.Join(own, "conf.d"), 0o700))
+		writeFile(t, filepath.Join(own, "conf.d", "more.conf"), fill.Replace(strings.Join(included, "\n")+"\n"))
+		lines = append(lines, "include_dir "+filepath.Join(own, "conf.d"))
+	}
+	return writeFile(t, filepath.Join(own, "mosquitto.conf"), fill.Replace(strings.Join(lines, "\n")+"\n"))
+}
+
+func writeFile(t *testing.T, path, text string) string {
+	t.Helper()
+	await.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	return path
+}
+
+// files has the files that a scenario names, and the certificates of its clients.
+type files struct {
+	dir   string
+	ca    *certstest.Authority
+	certs map[string]tls.Certificate // by user; also "revoked" and "foreign", which both claim to be alice
+}
+
+func (s *scenario) writeFiles(t *testing.T) *files {
+	f := &files{dir: t.TempDir(), ca: certstest.New(t, "ca"), certs: map[string]tls.Certificate{}}
+	add := func(name, from string) {
+		text, err := os.ReadFile(from)
+		await.NoError(t, err)
+		writeFile(t, filepath.Join(f.dir, name), string(text))
+	}
+	addPair := func(name string, ca *certstest.Authority) {
+		cert, key := ca.Issue(name)
+		add(name+".crt", cert)
+		add(name+".key", key)
+	}
+	issue := func(ca *certstest.Authority, user string) tls.Certificate {
+		cert, key := ca.Issue(user)
+		return certstest.Load(t, cert, key)
+	}
+	intermediate := f.ca.Intermediate("intermediate")
+	addPair("server", f.ca)
+	addPair("leaf", intermediate)
+	add("ca.crt", f.ca.File)
+	add("intermediate.crt", intermediate.File)
+	f.certs["revoked"], f.certs["foreign"] = issue(f.ca, "alice"), issue(certstest.New(t, "foreign"), "alice")
+	add("ca.crl", f.ca.RevokeUntil(time.Now().AddDate(0, 1, 0), f.certs["revoked"]))
+
+	passwords := observer + ":" + observer + "\n"
+	for _, user := range users {
+		f.certs[user], passwords = issue(f.ca, user), passwords+user+":"+user+"\n"
+	}
+	if out, err := exec.Command("mosquitto_passwd", "-U", writeFile(t, filepath.Join(f.dir, "passwd"), passwords)).CombinedOutput(); err != nil {
+		t.Fatalf("mosquitto_passwd: %v\n%s", err, out)
+	}
+	for i, acl := range s.acls {
+		writeFile(t, filepath.Join(f.dir, fmt.Sprint("acl", i)), acl)
+	}
+	return f
+}
+
+// mayDiffer reports whether the scenario has something that docs/mosquitto.md lists as a difference.
+func (s *scenario) mayDiffer() bool {
+	for i, l := range s.listeners {
+		text := strings.Join(slices.Concat(l.lines, s.security(i)), "\n")
+		admitsSomebody := strings.Contains(text, "password_file") || strings.Contains(text, "allow_anonymous")
+		if !admitsSomebody || strings.Contains(text, "mount_point") || strings.Contains(text, "max_qos") {
+			return true
+		}
+	}
+	return false
+}
+
+// security returns the security directives that apply to a listener.
+func (s *scenario) security(listener int) []string {
+	if !s.perListener {
+		listener = 0
+	}
+	return s.listeners[listener].security
+}
+
+// hasNoPermissions reports whether an ACL applies to a client, and allows it no topic.
+func (s *scenario) hasNoPermissions(in login) bool {
+	for i, acl := range s.acls {
+		if slices.Contains(s.security(in.listener), fmt.Sprint("acl_file DIR/acl", i)) {
+			return !slices.ContainsFunc(append(slices.Clone(topics), in.user+"/out", "status/"+in.id), func(topic string) bool { return allows(acl, in, topic) })
+		}
+	}
+	return false
+}
+
+// allows reports whether a generated ACL lets a client read or write a topic. A matching deny is taken to win over all rules.
+func allows(acl string, in login, topic string) (isAllowed bool) {
+	section, names := "", strings.NewReplacer("%u", in.user, "%c", in.id)
+	for line := range strings.Lines(acl) {
+		words := strings.Fields(line)
+		if len(words) == 0 {
+			continue
+		}
+		last := words[len(words)-1]
+		if words[0] == "user" {
+			section = last
+			continue
+		}
+		applies := section == in.user
+		if words[0] == "pattern" {
+			applies = in.user != "" || !strings.Contains(last, "%u")
+		}
+		if applies && packet.Match(names.Replace(last), topic) {
+			if words[1] == "deny" {
+				return false
+			}
+			isAllowed = true
+		}
+	}
+	return isAllowed
+}

@@ -1,0 +1,192 @@
+//go:build e2e
+
+package mosquitto
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/await"
+)
+
+// comparison has the events of one client in one step.
+type comparison struct {
+	scenario           *scenario
+	step               step
+	client             string
+	mosquitto, cistern []event
+	movedWills         []message             // see movedWills
+	repeatedWills      map[repeatedWill]bool // of the whole script
+}
+
+// repeatedWill is a will of which a client has had a second copy.
+type repeatedWill struct {
+	client string
+	will   message
+}
+
+// movedWills returns the wills of the connections that were lost right before their client connected to another gateway.
+func movedWills(steps []step, gateways int) (wills []message) {
+	last := map[string]step{}
+	for i, s := range steps {
+		if s.action != join {
+			continue
+		}
+		previous, isKnown := last[s.client]
+		last[s.client] = s
+		if !isKnown || previous.login.will == nil || previous.gateway%gateways == s.gateway%gateways {
+			continue
+		}
+		wasLost := func(earlier step) bool { return earlier.client == s.client && earlier.action == drop }
+		if slices.ContainsFunc(steps[max(0, i-3):i], wasLost) {
+			wills = append(wills, *previous.login.will)
+		}
+	}
+	return wills
+}
+
+// indexes returns the indexes of the events that match.
+func indexes(events []event, matches func(event) bool) (all []int) {
+	for i, e := range events {
+		if matches(e) {
+			all = append(all, i)
+		}
+	}
+	return all
+}
+
+// each calls f for the events at the same index.
+func (c *comparison) each(f func(mosquitto, cistern *event)) {
+	for i := range min(len(c.mosquitto), len(c.cistern)) {
+		f(&c.mosquitto[i], &c.cistern[i])
+	}
+}
+
+// mayHaveCrossed reports whether a delivery may have come over the bridge. An empty payload does not tell.
+func (c *comparison) mayHaveCrossed(e *event) bool {
+	if c.scenario.bridge == nil || e.kind != packet.TypePublish {
+		return false
+	}
+	return e.payload == "" || strings.HasPrefix(e.payload, remoteClient) != (c.client == remoteClient)
+}
+
+// sort sorts both lists, and keeps the order of equal events.
+func (c *comparison) sort(key func(event) string) {
+	for _, events := range [][]event{c.mosquitto, c.cistern} {
+		slices.SortStableFunc(events, func(a, b event) int { return strings.Compare(key(a), key(b)) })
+	}
+}
+
+// differences are the intended ones, by the first column of their row in docs/mqtt.md. Each function removes its difference
+// from a comparison, and nothing else. It is nil if the generator avoids the case.
+var differences = []struct {
+	row    string
+	remove func(*comparison)
+}{
+	{"will of a device that changes gateways", func(c *comparison) {
+		for _, will := range c.movedWills {
+			isWill := func(e event) bool {
+				return e.kind == packet.TypePublish && e.topic == will.topic && e.payload == will.payload
+			}
+			copies, key := indexes(c.cistern, isWill), repeatedWill{c.client, will}
+			if len(copies) == len(indexes(c.mosquitto, isWill))+1 && !c.repeatedWills[key] {
+				c.repeatedWills[key] = true
+				last := copies[len(copies)-1]
+				c.cistern = slices.Delete(c.cistern, last, last+1)
+			}
+		}
+	}},
+	{"PUBACK without subscribers", func(c *comparison) {
+		c.each(func(m, _ *event) {
+			if m.kind == packet.TypePuback && m.result == packet.NoMatchingSubscribers.String() {
+				m.result = packet.Success.String()
+			}
+		})
+	}},
+	{"subscription that the ACL denies", func(c *comparison) {
+		// That no message matches is not taken on trust: Mosquitto's deliveries are still compared.
+		c.each(func(m, got *event) {
+			isRejected := got.result == fmt.Sprint([]byte{0x80}) || got.result == fmt.Sprint([]byte{byte(packet.NotAuthorized)})
+			if m.kind == packet.TypeSuback && isRejected {
+				m.result = got.result
+			}
+		})
+	}},
+	{"session of a client without permissions", func(c *comparison) {
+		c.each(func(m, got *event) {
+			hasNoSession := m.result == "accepted, session true" && got.result == "accepted, session false"
+			if hasNoSession && c.scenario.hasNoPermissions(c.step.login) {
+				m.result = got.result
+			}
+		})
+	}},
+	{"address of a WebSocket listener", func(c *comparison) {
+		l := c.scenario.listeners[c.step.login.listener]
+		if c.step.action == probe && l.websocket && c.step.login.host != l.host {
+			c.mosquitto[0].result = "rejected"
+		}
+	}},
+	{"QoS out of a bridge", func(c *comparison) {
+		c.each(func(m, got *event) {
+			if c.client == remoteClient && c.mayHaveCrossed(m) && got.qos == 1 {
+				m.qos = 1
+			}
+		})
+	}},
+	{"properties across a bridge", func(c *comparison) {
+		namesVersion := slices.ContainsFunc(c.scenario.bridge, func(line string) bool { return strings.HasPrefix(line, "bridge_protocol_version") })
+		c.each(func(m, got *event) {
+			if !namesVersion && m.properties == "" && c.mayHaveCrossed(m) {
+				m.properties = got.properties
+			}
+		})
+	}},
+	{"order of different topics", func(c *comparison) {
+		if c.scenario.bridge != nil { // bridged and local topics are in two streams
+			c.sort(func(e event) string { return e.kind.String() + e.topic })
+		}
+	}},
+	{overlappingSubscriptions, nil},
+	{changedOptions, nil},
+}
+
+const (
+	overlappingSubscriptions = "overlapping subscriptions"
+	changedOptions           = "subscribing again with other options"
+)
+
+// matches reports whether the events are the same, except for the intended differences.
+func matches(original *comparison) bool {
+	c := *original
+	c.mosquitto, c.cistern = slices.Clone(c.mosquitto), slices.Clone(c.cistern)
+	// MQTT does not order acknowledgments against deliveries, nor the retained messages of a subscription among each other.
+	c.sort(func(e event) string {
+		if c.step.action == subscribe {
+			return e.kind.String() + e.topic
+		}
+		return e.kind.String()
+	})
+	for _, d := range differences {
+		if d.remove != nil {
+			d.remove(&c)
+		}
+	}
+	return slices.Equal(c.mosquitto, c.cistern)
+}
+
+// The test allows no difference that users can't read about.
+func TestDifferencesAreDocumented(t *testing.T) {
+	text, err := os.ReadFile("../../../docs/mqtt.md")
+	await.NoError(t, err)
+	_, table, _ := strings.Cut(string(text), "## Differences from Mosquitto")
+	table, _, _ = strings.Cut(table, "\n## ")
+	for _, d := range differences {
+		if !strings.Contains(table, "\n| "+d.row+" |") {
+			t.Errorf("docs/mqtt.md has no row %q", d.row)
+		}
+	}
+}

@@ -1,0 +1,174 @@
+//go:build e2e
+
+package mosquitto
+
+import (
+	"crypto/tls"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+
+	"cistern/bridge/mqtt/packet"
+)
+
+type action string
+
+const (
+	probe       action = "probe" // logs in and leaves
+	join        action = "connect"
+	leave       action = "disconnect"
+	drop        action = "lose the connection"
+	subscribe   action = "subscribe"
+	unsubscribe action = "unsubscribe"
+	publish     action = "publish"
+)
+
+// remoteClient is the name of the client at the other end of a bridge. It subscribes to all topics.
+const remoteClient = "remote"
+
+// step is one action of a client. A script runs the next one only when all effects of this one have arrived.
+type step struct {
+	client   string
+	action   action
+	gateway  int // for probe and join; a broker with fewer gateways takes the remainder
+	login    login
+	filter   string
+	options  packet.Options
+	messages []message // sent in one write
+}
+
+func (s step) String() string {
+	switch s.action {
+	case probe, join:
+		return fmt.Sprintf("%s: %s at gateway %d with %+v, will %+v", s.client, s.action, s.gateway, s.login, s.login.will)
+	case subscribe, unsubscribe:
+		return fmt.Sprintf("%s: %s %s, options %#x", s.client, s.action, s.filter, byte(s.options))
+	case publish:
+		return fmt.Sprintf("%s: publish %+v", s.client, s.messages)
+	}
+	return fmt.Sprint(s.client, ": ", s.action)
+}
+
+// newProbes tries right and wrong credentials at each listener.
+func newProbes(rng *rand.Rand, s *scenario) (steps []step) {
+	credentials := [][2]string{{"", ""}, {"alice", "alice"}, {"alice", "wrong"}, {"alice", ""}, {"mallory", "mallory"}}
+	for i, l := range s.listeners {
+		certs := []string{""}
+		if l.tls != nil {
+			certs = []string{"", "alice", "revoked", "foreign"}
+		}
+		add := func(in login) {
+			in.listener, in.version, in.id = i, pick(rng, packet.V31, packet.V311, packet.V5), fmt.Sprint("probe", len(steps))
+			steps = append(steps, step{client: "probe", action: probe, gateway: rng.IntN(3), login: in})
+		}
+		for _, cert := range certs {
+			for _, c := range credentials {
+				add(login{host: l.host, user: c[0], password: c[1], cert: cert, maxTLS: pick[uint16](rng, 0, tls.VersionTLS12)})
+			}
+		}
+		add(login{host: "127.0.0.3", user: "alice", password: "alice", cert: "alice"})
+	}
+	return steps
+}
+
+// device is what the generator knows about one client of a script. The broker may have rejected any of it.
+type device struct {
+	login       login
+	isConnected bool
+	filters     []string
+	flags       packet.Options // No Local and Retain As Published. They never change: see changedOptions
+}
+
+// newScript returns random steps of five clients, and of the remote client if there is a bridge.
+func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
+	var devices []*device
+	for i, user := range append(slices.Clone(users), "", "") {
+		in := login{listener: rng.IntN(len(s.listeners)), version: pick(rng, packet.V311, packet.V5), id: fmt.Sprint("c", i), user: user, password: user, cert: user}
+		if s.listeners[in.listener].websocket { // Mosquitto serves these in another loop, so a ping does not wait for them
+			in.listener = 0
+		}
+		in.host, in.keepsSession = s.listeners[in.listener].host, !oneIn(rng, 3)
+		devices = append(devices, &device{login: in, flags: packet.Options(pick(rng, 0, 0, 0, 1, 2, 3) << 2)})
+	}
+	number := 0
+	newMessage := func(from string, topics []string) message {
+		number++
+		m := message{topic: pick(rng, topics...), payload: fmt.Sprint(from, "-", number), qos: byte(rng.IntN(3)), retain: oneIn(rng, 3)}
+		if m.retain && oneIn(rng, 4) {
+			m.payload = ""
+		}
+		return m
+	}
+	for len(steps) < length {
+		if s.bridge != nil && oneIn(rng, 6) {
+			steps = append(steps, step{client: remoteClient, action: publish, messages: newBurst(rng, packet.V5, func() message { return newMessage(remoteClient, remoteTopics()) })})
+			continue
+		}
+		d := pick(rng, devices...)
+		steps = append(steps, d.next(rng, func() message { return newMessage(d.login.id, topics) }))
+	}
+	for _, d := range devices { // to get what their sessions have queued
+		if !d.isConnected {
+			steps = append(steps, step{client: d.login.id, action: join, gateway: rng.IntN(3), login: d.login})
+		}
+	}
+	// Subscribing again shows all retained messages.
+	steps = append(steps, step{client: observerAt(rng.IntN(3)), action: subscribe, filter: "#", options: 2})
+	if s.bridge != nil {
+		steps = append(steps, step{client: remoteClient, action: subscribe, filter: "#", options: 2})
+	}
+	return steps
+}
+
+func (d *device) next(rng *rand.Rand, newMessage func() message) step {
+	s := step{client: d.login.id}
+	switch n := rng.IntN(100); {
+	case !d.isConnected:
+		s.action, s.gateway, s.login, d.isConnected = join, rng.IntN(3), d.login, true
+		if oneIn(rng, 2) {
+			s.login.will = new(newMessage())
+		}
+		if !d.login.keepsSession {
+			d.filters = nil
+		}
+	case n < 20:
+		s.action, d.isConnected = pick(rng, leave, drop), false
+	case n < 45:
+		s.action, s.filter, s.options = subscribe, d.newFilter(rng), packet.Options(rng.IntN(3))
+		if d.login.version == packet.V5 {
+			s.options |= d.flags | packet.Options(pick(rng, 0, 0, 1, 2)<<4) // Retain Handling
+		}
+	case n < 50 && len(d.filters) > 0:
+		s.action, s.filter, d.filters = unsubscribe, d.filters[0], d.filters[1:]
+	default:
+		s.action, s.messages = publish, newBurst(rng, d.login.version, newMessage)
+	}
+	return s
+}
+
+// newFilter returns a filter that the device has already, or one that overlaps none of these: see overlappingSubscriptions.
+func (d *device) newFilter(rng *rand.Rand) string {
+	filter := pick(rng, "#", "hall/#", "hall/+", "+/out", "+/+/set", "down/#", pick(rng, topics...))
+	if i := slices.IndexFunc(d.filters, func(f string) bool { return packet.Overlap(f, filter) }); i >= 0 {
+		return d.filters[i]
+	}
+	d.filters = append(d.filters, filter)
+	return filter
+}
+
+// newBurst returns one message, or several to the same topic. Mosquitto passes on a QoS 2 message only after its PUBREL, so a
+// burst has either only these, or none.
+func newBurst(rng *rand.Rand, v packet.Version, newMessage func() message) []message {
+	all := []message{newMessage()}
+	for range pick(rng, 0, 0, 0, 3) {
+		m := newMessage()
+		if m.topic, m.qos = all[0].topic, m.qos%2; all[0].qos == 2 {
+			m.qos = 2
+		}
+		all = append(all, m)
+	}
+	if v == packet.V5 && oneIn(rng, 3) {
+		all[0].properties = "bar"
+	}
+	return all
+}

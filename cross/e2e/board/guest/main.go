@@ -1,0 +1,133 @@
+//go:build linux
+
+// Command guest is the only program on the emulated machines of cross/e2e/board. It uses GPIO lines and an LED
+// as the agent does, and prints the results on the console.
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"cistern/firmware/board"
+)
+
+func main() {
+	if os.Getpid() != 1 {
+		fmt.Fprintln(os.Stderr, "guest: this program only runs as the first process of an emulated machine")
+		os.Exit(2)
+	}
+	if err := run(); err != nil {
+		fmt.Println("FAILED", err)
+	}
+	fmt.Println("DONE")
+	time.Sleep(time.Second) // until the console has printed everything
+	unix.Sync()
+	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF) // returns only if the machine can't be switched off
+	select {}
+}
+
+func run() error {
+	for point, kind := range map[string]string{"/dev": "devtmpfs", "/proc": "proc", "/sys": "sysfs"} {
+		if err := unix.Mount(kind, point, kind, 0, ""); err != nil {
+			return fmt.Errorf("mounting %s: %w", point, err)
+		}
+	}
+	// The kernel passes unknown options of its command line as environment variables.
+	chip, led := os.Getenv("CHIP"), os.Getenv("LED")
+	line, err := strconv.Atoi(os.Getenv("LINE"))
+	if err != nil {
+		return fmt.Errorf("LINE: %w", err)
+	}
+	if driver := os.Getenv("UNBIND"); driver != "" { // the driver that uses the line
+		if err := os.WriteFile("/sys/bus/platform/drivers/"+driver+"/unbind", []byte(driver), 0); err != nil {
+			return err
+		}
+	}
+	if os.Getenv("TWO_NAMES") != "" { // as on Raspberry Pi OS on a Pi 5
+		if err := os.Symlink("gpiochip0", "/dev/gpiochip4"); err != nil {
+			return err
+		}
+	}
+	report, err := json.Marshal(board.ReadReport("/"))
+	if err != nil {
+		return err
+	}
+	fmt.Printf("REPORT %s\n", report)
+	chips, err := board.Chips()
+	fmt.Printf("CHIPS %+v %v\n", chips, err)
+	return testLines(chip, line, led)
+}
+
+// testLines opens the power-fail line and the LED. With a named LED it checks that it blinks, otherwise it
+// waits for the power to fail and to come back.
+func testLines(chip string, line int, led string) error {
+	c := board.Config{
+		PowerFail: board.PowerFail{Line: board.Line{Chip: chip, Offset: line}, Settle: 10 * time.Millisecond},
+		LED:       board.LED{Name: led},
+	}
+	if led == "" {
+		c.LED.Line = board.Line{Chip: chip, Offset: line + 1}
+	}
+	b := board.Open(c)
+	fmt.Printf("OPENED problems %v\n", b.Problems())
+	_, err := unix.FcntlInt(0, unix.F_GETFD, 0)
+	fmt.Printf("STDIN %v\n", err)
+	second := board.Open(board.Config{Button: board.Button{Line: c.PowerFail.Line}})
+	fmt.Printf("SECOND_OPEN %v\n", second.Problems())
+	second.Close()
+	b.Show(board.Failing)
+	if led != "" {
+		checkBlinking(led)
+	} else {
+		fmt.Println("WAITING")
+		for _, kind := range []board.EventKind{board.PowerFailed, board.PowerBack} {
+			select {
+			case e := <-b.Events:
+				fmt.Printf("EVENT %s (want %s), received after %v\n", e.Kind, kind, time.Since(e.At).Round(time.Millisecond))
+			case <-time.After(time.Minute):
+				return fmt.Errorf("no %s within a minute", kind)
+			}
+		}
+	}
+	began := time.Now()
+	b.Close()
+	fmt.Printf("STOPPED after %v\n", time.Since(began).Round(time.Millisecond))
+	if led != "" {
+		text, err := os.ReadFile("/sys/class/leds/" + led + "/trigger")
+		fmt.Printf("LED trigger %s %v\n", bytes.TrimSpace(text), err)
+	}
+	return nil
+}
+
+// An LED that blinks fast changes every 150 ms, so that blinkChanges take at least blinkTimeMin. On a busy
+// computer they take longer.
+const (
+	blinkChanges = 14
+	blinkTimeMin = 1500 * time.Millisecond
+	blinkTimeMax = 7 * time.Second
+)
+
+// checkBlinking reads the LED's state until it has changed often enough.
+func checkBlinking(led string) {
+	last, changes := "", 0
+	began := time.Now()
+	for ; changes < blinkChanges && time.Since(began) < blinkTimeMax; time.Sleep(10 * time.Millisecond) {
+		state, err := os.ReadFile("/sys/class/leds/" + led + "/brightness")
+		if err != nil {
+			fmt.Println("FAILED", err)
+			return
+		}
+		if string(state) != last {
+			last = string(state)
+			changes++
+		}
+	}
+	took := time.Since(began)
+	fmt.Printf("BLINKS %v: %d changes in %v\n", changes == blinkChanges && took >= blinkTimeMin, changes, took.Round(time.Millisecond))
+}

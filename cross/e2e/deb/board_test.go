@@ -1,0 +1,75 @@
+//go:build deb
+
+package deb
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"cistern/cross/internal/vm"
+	"cistern/cross/internal/vm/nbd"
+)
+
+// board is an emulated arm64 machine with a simulated card, whose power can be cut.
+type board struct {
+	guest
+	card    *nbd.Card
+	server  *nbd.Server
+	options string // of the kernel
+	ports   map[int]string
+}
+
+// newBoard puts a disk into a board. Call boot next.
+func newBoard(t *testing.T, disk, options string) *board {
+	t.Helper()
+	ports, err := vm.FreePorts(shellPort, mqttPort, sitePort)
+	must(t, err)
+	card, err := nbd.Open(disk)
+	must(t, err)
+	b := &board{guest: guest{t: t, shell: ports[shellPort]}, card: card, options: options, ports: ports}
+	t.Cleanup(func() {
+		if b.vm != nil {
+			b.vm.Kill()
+			_ = b.server.Close()
+		}
+		_ = card.Close()
+	})
+	return b
+}
+
+// powerOn starts the machine. Without ports it has no network adapter.
+func (b *board) powerOn(ports map[int]string, options string) {
+	b.t.Helper()
+	kernel, err := vm.KernelFolder(b.t.Context())
+	must(b.t, err)
+	dir, err := os.MkdirTemp("", "card-") // short, for a unix socket
+	must(b.t, err)
+	b.t.Cleanup(func() { os.RemoveAll(dir) })
+	b.server, err = nbd.Listen(b.card, filepath.Join(dir, "s"))
+	must(b.t, err)
+	b.vm, err = vm.Start(b.t.Context(), vm.Config{
+		Machine: vm.Virt, Kernel: filepath.Join(kernel, "vmlinuz"), Disk: b.server.Address(), Forward: ports,
+		CommandLine: "rw console=ttyAMA0 loglevel=3 panic=-1 " + b.options + " " + options,
+	})
+	must(b.t, err)
+}
+
+// boot starts the machine, and waits for its shell.
+func (b *board) boot() {
+	b.t.Helper()
+	b.powerOn(b.ports, "")
+	b.awaitShell()
+}
+
+// cutPower cuts the power of card and machine, unless nbd.Card.CutAfter has done so. The card is then ready for the next boot.
+func (b *board) cutPower(seed uint64) nbd.Cut {
+	select {
+	case <-b.card.PowerLost():
+	default:
+		b.card.PowerCut(seed)
+	}
+	b.vm.Kill()
+	must(b.t, b.server.Close())
+	return b.card.Restore()
+}

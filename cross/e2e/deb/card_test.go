@@ -1,0 +1,209 @@
+//go:build deb
+
+package deb
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"cistern/cross/internal/vm"
+)
+
+// A card installs the gateway without a network. Later cards change its configuration and its version, and a wrong one changes nothing.
+func TestCard(t *testing.T) {
+	deb := debFile(t, older, "amd64")
+	d := newDesk(t, 1, deb)
+	c := newContainer(d, 1)
+	putFiles(t, d.site, map[string]string{"wifi.nmconnection": "[connection]\nid=plant\ntype=wifi\n[wifi]\nssid=plant\n"})
+	c.card()
+	c.boot(false)
+	if log := c.awaitSetup(); log != "" {
+		t.Fatal(log)
+	}
+	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; ls /run/imager-was-here; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
+		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+deskAddress)
+	c.checkOutput("systemd-analyze cat-config systemd/system.conf", "\nRuntimeWatchdogSec=15\n")
+	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml update.pub; test ! -e update.key; test ! -e wifi.nmconnection",
+		"root:cistern 640 site.key\nroot:cistern 640 users\n")
+
+	c.boot(true)
+	c.awaitReady()
+	c.publish(0)
+	c.checkOutput("cistern status; getent hosts gateway-1; ls /var/lib/cistern", "gateway-1", "cistern.sock")
+
+	t.Log("a newer version, and a file with an error that was edited on the card")
+	d.run("rm plant-7/*.deb; cp " + variant(t, deb, "1.1.0", unchanged) + " plant-7/")
+	c.card()
+	putFiles(t, c.drive(), map[string]string{"cistern/site/gateway.toml": "[machine]\r\naddress = '10.7.0.99'\r\n"})
+	c.boot(true)
+	checkContains(t, "the log", c.awaitSetup(), []string{"gateway.toml:2:1: machine.address", "FAILED"})
+	c.checkOutput(awaitReady+"; cistern update; dpkg --audit", "version 1.0.0")
+	c.publish(1)
+
+	t.Log("another address, without cloud-init")
+	c.run("touch /etc/cloud/cloud-init.disabled")
+	d.run("sed s/0.11/0.21/ plant-7/10.7.0.11.toml >plant-7/10.7.0.21.toml")
+	c.ip = "10.7.0.21"
+	c.card()
+	c.boot(true)
+	c.awaitReady()
+	c.publish(2)
+
+	d.run("rm plant-7/*.deb; cp " + deb + " plant-7/")
+	for _, step := range []struct{ flag, want string }{{"", "1.1.0"}, {"--downgrade=1.0.0", "1.0.0"}} {
+		c.card(step.flag)
+		c.boot(true)
+		c.awaitReady()
+		c.checkOutput("cistern update", "version "+step.want)
+	}
+	c.checkRecords(3)
+}
+
+// The first boot is killed at four steps of the setup script. The card has no host name and no settings from Imager.
+func TestInterruptedSetup(t *testing.T) {
+	d := newDesk(t, 1, debFile(t, older, "amd64"))
+	c := newContainer(d, 1)
+	putFiles(t, c.drive(), map[string]string{"user-data": "#cloud-config\n"})
+	d.run("sed -i /^hostname/d plant-7/10.7.0.11.toml")
+	c.card()
+	for _, file := range []string{"usr/bin/cistern.dpkg-new", "usr/bin/cistern", "etc/cistern/site.key", "boot/firmware/cistern/installed"} {
+		c.boot(true)
+		c.run(fmt.Sprintf("until [ -e /%s ] || [ ! -e /boot/firmware/cistern ]; do :; done; systemctl kill -s STOP cistern-card || true", file))
+	}
+	c.boot(true)
+	c.awaitReady()
+	c.checkOutput("dpkg --audit; dpkg -s cistern; cistern status", "Status: install ok installed", "cistern-")
+}
+
+// Three gateways get new versions from "cistern update". Each kind of broken package is rolled back.
+func TestSiteUpdate(t *testing.T) {
+	deb := debFile(t, older, "amd64")
+	d := newDesk(t, 3, deb)
+	var site []*container
+	for n := range 3 {
+		site = append(site, newContainer(d, n+1))
+		site[n].card()
+		site[n].boot(true)
+	}
+	for _, c := range site {
+		c.awaitReady()
+	}
+	site[0].publish(0)
+	first := site[1] // of a rollout through gateway-1
+	configuration := first.run("sha256sum /etc/cistern/*.toml")
+	update := func(version, script string) string {
+		return "cistern update --gateway 10.7.0.11 " + variant(t, deb, version, script)
+	}
+	first.run("echo Environment=TRIAL_SECONDS=20 >>/etc/systemd/system/cistern-update.service.d/test.conf; systemctl daemon-reload")
+	for script, want := range map[string]string{
+		endsAtOnce: "it has ended 5 times: no such luck",
+		"echo exit 7 >DEBIAN/postinst; rm usr/lib/cistern/update":                                              "post-installation script subprocess returned error exit status 7",
+		`sed -i 's|^ExecStart=.*|ExecStart=sleep infinity|; s|=notify|=exec|' lib/systemd/*/cistern.service`:   "not ready within 20 s: /var/lib/cistern/cistern.sock: no gateway is running there\n",
+		`sed -i 's|^Depends:.*|Depends: no-such-package|' DEBIAN/control; echo '#' >>etc/cistern/cistern.toml`: "dependency problems",
+	} {
+		d.runFailing(update("1.1.0", script), "gateway-2 went back to version 1.0.0: ", want, "not updated: gateway-3, gateway-1")
+		first.checkOutput("dpkg --audit; dpkg --verify cistern | grep -v /etc/cistern || echo intact; cistern status", "intact", "UPDATE_ROLLED_BACK")
+	}
+	first.run("sed -i /TRIAL_SECONDS/d /etc/systemd/system/cistern-update.service.d/test.conf; systemctl daemon-reload")
+	d.run(update("1.2.0", "echo '# new' >>etc/cistern/cistern.toml"), "3 gateways updated to version 1.2.0")
+	first.checkOutput("sha256sum /etc/cistern/*.toml; cistern status | grep -c UPDATE_ || true; ls /var/lib/cistern-update", configuration+"0\nlast\n")
+	site[2].publish(1)
+	site[2].checkRecords(2)
+
+	t.Log("an agent that was taken over gives orders to the installer")
+	for _, file := range []string{"cp /root/unsigned.deb", "ln -s /etc/shadow", "ln -s /dev/zero"} {
+		tool(t, "cp", variant(t, deb, "6.6.6", unchanged), filepath.Join(first.root, "root/unsigned.deb"))
+		first.checkOutput(`cd /run/cistern; rm -f update.deb /var/lib/cistern-update/last; `+file+` update.deb
+echo '`+signatureOf(d, deb)+`' >update.deb.sig; touch install
+until grep -qs rolled /var/lib/cistern-update/last; do sleep 0.2; done; cistern update --json`, `"version": "1.2.0"`, `"why": "not installed`)
+	}
+}
+
+// signatureOf returns a valid signature.
+func signatureOf(d *desk, deb string) string {
+	return strings.TrimSpace(d.run("cp " + deb + " p.deb; cistern update sign p.deb --update-key plant-7/update.key >/dev/null; cat p.deb.sig"))
+}
+
+// The layout of Raspberry Pi OS, in MiB.
+const bootStart, rootStart, cardEnd = 8, 136, 1536
+
+// raspiosImage returns an image file of a card for arm64.
+func raspiosImage(t *testing.T) string {
+	root, boot, path := raspiosRoot(t, "arm64"), t.TempDir(), filepath.Join(t.TempDir(), "raspios.img")
+	putFiles(t, boot, imagerFiles)
+	putFiles(t, root, map[string]string{
+		"etc/fstab": "/dev/vda1 /boot/firmware vfat defaults 0 2\n/dev/vda2 / ext4 defaults,noatime 0 1\n",
+		// A machine without a network has no shell. This unit reports on the console.
+		"etc/systemd/system/report.service": `[Unit]
+ConditionKernelCommandLine=report
+[Service]
+ExecStart=sh -c 'until [ ! -e /boot/firmware/cistern ] && systemctl -q is-active cistern; do sleep 1; done; sync; echo "installed, with" $(ls /sys/class/net | grep -c ^e) cables >/dev/console'
+`})
+	enable(t, root, "report.service", "basic.target")
+	tool(t, "sh", "-ec", fmt.Sprintf(`truncate -s %[4]dM %[1]s; printf 'start=%[2]dMiB, size=%[5]dMiB, type=c\nstart=%[3]dMiB\n' | sfdisk -q %[1]s
+mkfs.vfat -F 32 -s 1 -n BOOTFS --offset $((%[2]d * 2048)) %[1]s $((%[5]d * 1024)); mcopy -i %[1]s@@%[2]dM %[6]s/* ::
+mke2fs -q -t ext4 -E offset=$((%[3]d << 20)) -d %[7]s %[1]s $((%[4]d - %[3]d))M`, path, bootStart, rootStart, cardEnd, rootStart-bootStart, boot, root))
+	return path
+}
+
+// An image file boots on arm64, with the Raspberry Pi's kernel: without a network, then with one. An update to a broken version is
+// rolled back, and so is one whose trial ends with a power cut.
+func TestImageOnARM64(t *testing.T) {
+	t.Parallel()
+	deb, image := debFile(t, older, "arm64"), raspiosImage(t)
+	d := newDesk(t, 1, deb)
+	putFiles(t, d.site, map[string]string{"gateway-1.toml": "board.button = { chip = 'none', line = 1 }\n[machine]\nhostname = 'gateway-1'\naddress = '10.0.2.15/24'\n"})
+	// Without a cable, a gateway starts only if its address for other gateways is on loopback.
+	d.run(`sed -i '/^bootstrap_expect/a gossip = "127.0.0.1:7610"\nlisten = "0.0.0.0:7611"' plant-7/cistern.toml`)
+	d.run("cistern card plant-7 --overlay plant-7/gateway-1.toml " + image)
+	key, err := os.ReadFile(filepath.Join(d.site, "site.key"))
+	must(t, err)
+	hasKey := func() bool {
+		partition := tool(t, "sh", "-c", fmt.Sprintf("dd if=%s of=%[1]s.boot bs=1M skip=%d count=%d status=none; fsck.vfat -n %[1]s.boot >&2; cat %[1]s.boot", image, bootStart, rootStart-bootStart))
+		return bytes.Contains([]byte(partition), key)
+	}
+	if !hasKey() {
+		t.Fatal("the site's key is not on the card")
+	}
+
+	b := newBoard(t, image, "root=/dev/vda2 systemd.default_device_timeout_sec=600 systemd.default_timeout_start_sec=600")
+	b.powerOn(nil, "report")
+	line, err := b.vm.Await(within(t, bootMax), "installed, with")
+	must(t, err)
+	checkContains(t, "the first boot", line, []string{" 0 cables"})
+	b.cutPower(1)
+	must(t, b.card.WriteBack())
+	if hasKey() {
+		t.Error("the site's key can still be read from the FAT partition")
+	}
+
+	b.boot()
+	b.checkOutput(awaitReady+"; hostname; nmcli -g NAME connection show --active", "gateway-1\n", "cistern\n")
+	b.publish("secret", 0, 20)
+	apply := func(version, script string) string {
+		return fmt.Sprintf("nsenter --net=/proc/%d/ns/net cistern update --only --gateway %s %s", os.Getpid(), b.vm.Address(sitePort), variant(t, deb, version, script))
+	}
+	d.runFailing(apply("1.1.0", endsAtOnce), "gateway-1 went back to version 1.0.0: it has ended 5 times")
+
+	b.run("echo Environment=SETTLE_SECONDS=290 >>/etc/systemd/system/cistern-update.service.d/test.conf; systemctl daemon-reload")
+	interrupted := d.command("sh", "-c", "exec "+apply("1.2.0", unchanged))
+	must(t, interrupted.Start())
+	b.run("until cistern update 2>&1 | grep -q 'has version 1.2.0'; do sleep 1; done")
+	b.cutPower(2)
+	must(t, interrupted.Process.Kill())
+	_ = interrupted.Wait()
+	b.boot()
+	b.checkOutput("until cistern update 2>&1 | grep -q 'rolled back'; do sleep 1; done; "+awaitReady+"; cistern update; cistern update --json",
+		"has version 1.0.0", "version 1.2.0: rolled back", "the gateway lost its power")
+	b.checkRecords(20)
+
+	t.Log("the order of a button that is held")
+	_, _ = b.try(`. <(tr '\0' '\n' </proc/$(` + mainPID + `)/environ | grep ^CISTERN_); touch $CISTERN_POWEROFF`) // the shell may end first
+	if end, err := b.vm.AwaitEnd(within(t, stepMax)); err != nil || end != vm.PowerOff {
+		t.Errorf("the machine ended: got %s, %v, want %s", end, err, vm.PowerOff)
+	}
+}

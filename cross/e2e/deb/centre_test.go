@@ -1,0 +1,75 @@
+//go:build deb
+
+package deb
+
+import (
+	"net"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/vm"
+	"cistern/gossip/metadata"
+)
+
+const (
+	stream  = metadata.DefaultStream
+	devices = 5
+	// publishInterval is the interval between a device's messages. It is long enough for an emulated processor.
+	publishInterval = 4 * time.Millisecond
+)
+
+// centre is the central cluster, and an uplink that the test can cut. Both run on this computer. The gateway
+// in the emulator reaches the uplink at vm.Host.
+type centre struct {
+	*rig.Centre
+	uplink *rig.Uplink
+	port   string
+}
+
+func startCentre(t *testing.T) *centre {
+	t.Helper()
+	uplink, err := rig.NewUplink()
+	must(t, err)
+	t.Cleanup(uplink.Close)
+	_, port, err := net.SplitHostPort(uplink.Address())
+	must(t, err)
+	c := &centre{rig.NewCentre(programs.Centre, filepath.Join(t.TempDir(), "centre"), net.JoinHostPort(vm.Host, port)), uplink, port}
+	must(t, c.Start())
+	t.Cleanup(c.Kill)
+	return c
+}
+
+// connect lets the gateway reach the centre.
+func (c *centre) connect() { c.uplink.Restore(c.Address()) }
+
+// compare compares the records at the centre with the ledger.
+func (c *centre) compare(t *testing.T, l *rig.Ledger) rig.Result {
+	t.Helper()
+	v, err := c.Compare(within(t, stepMax), l, stream)
+	must(t, err)
+	t.Logf("confirmed %d, given up %d (%d of them stored), at the centre %d in %d topics; lost %d, duplicated %d, out of order %d, invented %d %s",
+		v.Confirmed, v.Abandoned, v.Surplus, v.Arrived, v.Topics, v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
+	return v
+}
+
+// waitForBoot makes a device wait for a PUBACK as long as for a boot, because an emulated gateway can be slow.
+func waitForBoot(d *rig.Device) { d.AckTimeout = bootMax }
+
+// publish starts devices that publish until stop is called. stop waits for their messages in flight.
+func publish(t *testing.T, b *board, l *rig.Ledger) (stop func()) {
+	t.Helper()
+	fleet := rig.StartFleet(t.Context(), b.ports[mqttPort], l, devices, publishInterval, waitForBoot)
+	stopped := false
+	stop = func() {
+		if !stopped {
+			stopped = true
+			if err := fleet.Stop(); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	t.Cleanup(stop)
+	return stop
+}

@@ -1,0 +1,208 @@
+//go:build deb
+
+package deb
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+	"golang.org/x/sys/unix"
+
+	"cistern/gossip/base/await"
+)
+
+// firstSite is the plant of docs/first-site.md.
+type firstSite struct {
+	t       *testing.T
+	desk    *desk
+	deb     string
+	kafka   *kgo.Client // reads the topic mqtt
+	records string      // that it has read
+	pis     map[string]*container
+	session string // a script that restores the desk's folder and variables
+	code    string // of the last invitation
+}
+
+var (
+	pageParts = regexp.MustCompile("(?s)```(toml)?\n(.*?)```|Pull the plug")
+	prompt    = regexp.MustCompile(`(?m)^(pi-\d|desk)\$ (.*)\n`)
+	joinCode  = regexp.MustCompile(`[0-9.]+/[0-9a-z]{32}-[0-9a-z]{24}`)
+	// reads matches commands that change nothing. They are repeated until they have the output of the page.
+	reads  = regexp.MustCompile(`cistern (status|site)$|kcat `)
+	varies = regexp.MustCompile(`(led by pi-|term |process )\d+`)
+)
+
+// Runs the commands of the page in three containers with Debian 12, and compares their output with the page.
+func TestFirstSitePage(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../../../docs/first-site.md")
+	must(t, err)
+	s := startFirstSite(t)
+	for _, part := range pageParts.FindAllStringSubmatch(strings.ReplaceAll(string(page), "10.0.0.", "10.7.0."), -1) {
+		switch block := part[2]; {
+		case block == "":
+			s.pis["pi-1"].kill()
+			delete(s.pis, "pi-1")
+		case part[1] == "toml":
+			s.pi("pi-1").run("cat >>/etc/cistern/cistern.toml <<'END'\n" + block + "END")
+		case strings.HasPrefix(block, "pi-2$"):
+			s.runBlock(block + strings.ReplaceAll(block, "pi-2", "pi-3"))
+		default:
+			s.runBlock(block)
+		}
+	}
+	if strings.Count(s.records, "\n") != 2 {
+		t.Errorf("got at the centre:\n%swant only the two readings", s.records)
+	}
+	s.pi("pi-1").checkOutput("mosquitto_sub -u press-7 -P PASSWORD -t 'plant/+/cmd' -C 2 -W 60", "stop", "start")
+}
+
+// startFirstSite starts Kafka, and pi-1 with its Mosquitto.
+func startFirstSite(t *testing.T) *firstSite {
+	s := &firstSite{t: t, deb: debFile(t, newer, "amd64"), pis: map[string]*container{}}
+	s.desk = newDesk(t, 3, s.deb)
+	const certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "
+	s.desk.run(`rm -r plant-7; ` + certificate + `-keyout kafka.key -out kafka.pem -subj /CN=kafka -addext subjectAltName=DNS:kafka.example.com,IP:` + deskAddress)
+	dir := filepath.Dir(s.desk.site)
+	s.startKafka(dir)
+	first := s.pi("pi-1")
+	tool(t, "cp", dir+"/kafka.pem", first.root+"/root/kafka-ca.pem")
+	first.run(`echo secret >/root/kafka-password; cd /etc/mosquitto
+printf 'password_file %s/passwd\nacl_file %s/acl\nlistener 1883\nlistener 8883\ncertfile %s/gw.pem\nkeyfile %s/gw.key\n' $PWD $PWD $PWD $PWD >conf.d/plant.conf
+printf 'user press-7\ntopic readwrite plant/#\n' >acl; mosquitto_passwd -c -b passwd press-7 PASSWORD
+` + certificate + `-keyout gw.key -out gw.pem -subj /CN=pi-1; chown mosquitto passwd gw.key; systemctl enable --now mosquitto
+mosquitto_pub -u press-7 -P PASSWORD -q 1 -r -t plant/1/cmd -m stop; mosquitto_pub -u press-7 -P PASSWORD -q 1 -r -t plant/2/cmd -m start`)
+	return s
+}
+
+// inNetwork calls f in the desk's network.
+func (d *desk) inNetwork(f func() error) error {
+	// The thread must not end: the containers that it has started would lose their systemd-nspawn.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	own, err := os.Open("/proc/thread-self/ns/net")
+	if err != nil {
+		return err
+	}
+	defer own.Close()
+	other, err := os.Open("/run/netns/" + d.network)
+	if err != nil {
+		return err
+	}
+	defer other.Close()
+	if err := unix.Setns(int(other.Fd()), unix.CLONE_NEWNET); err != nil {
+		return err
+	}
+	return errors.Join(f(), unix.Setns(int(own.Fd()), unix.CLONE_NEWNET))
+}
+
+// startKafka runs a fake broker with TLS and a login at the desk, and a reader. cross/e2e/kafka tests the login with a real one.
+func (s *firstSite) startKafka(dir string) {
+	const address = deskAddress + ":9093"
+	s.desk.run("ip link set lo up")
+	pair, err := tls.LoadX509KeyPair(dir+"/kafka.pem", dir+"/kafka.key")
+	must(s.t, err)
+	listen := func(string, string) (l net.Listener, err error) {
+		err = s.desk.inNetwork(func() error {
+			l, err = tls.Listen("tcp", address, &tls.Config{Certificates: []tls.Certificate{pair}})
+			return err
+		})
+		return l, err
+	}
+	dial := func(context.Context, string, string) (c net.Conn, err error) {
+		err = s.desk.inNetwork(func() error {
+			c, err = tls.Dial("tcp", address, &tls.Config{InsecureSkipVerify: true})
+			return err
+		})
+		return c, err
+	}
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "mqtt"), kfake.ListenFn(listen),
+		kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-512", "plant-7", "secret"))
+	must(s.t, err)
+	s.t.Cleanup(cluster.Close)
+	s.kafka, err = kgo.NewClient(kgo.SeedBrokers(address), kgo.Dialer(dial), kgo.ConsumeTopics("mqtt"),
+		kgo.SASL(scram.Auth{User: "plant-7", Pass: "secret"}.AsSha512Mechanism()))
+	must(s.t, err)
+	s.t.Cleanup(s.kafka.Close)
+}
+
+// pi returns the container with a host name. The first call for that name boots it.
+func (s *firstSite) pi(name string) *container {
+	if s.pis[name] == nil {
+		root := mosquittoRoot(s.t)
+		tool(s.t, "systemctl", "--root", root, "disable", "mosquitto")
+		putFiles(s.t, root, map[string]string{"etc/hostname": name, "etc/hosts": "127.0.0.1 localhost " + name + "\n" + deskAddress + " kafka.example.com\n"})
+		tool(s.t, "cp", s.deb, root+"/root/cistern.deb")
+		c := &container{guest: guest{t: s.t, shell: filepath.Join(root, shellPath)}, desk: s.desk, root: root, ip: "10.7.0.1" + name[len("pi-"):]}
+		s.t.Cleanup(c.kill)
+		c.boot(true)
+		c.run(awaitBoot + "; ip address add " + c.ip + "/24 dev host0; ip link set host0 up")
+		s.pis[name] = c
+	}
+	return s.pis[name]
+}
+
+// runBlock runs commands with their prompts. Each part of the output between two ellipses has to be in the real one.
+func (s *firstSite) runBlock(block string) {
+	outputs := prompt.Split(block, -1)[1:]
+	for i, m := range prompt.FindAllStringSubmatch(block, -1) {
+		var out string
+		var err error
+		try := func() bool {
+			out, err = s.run(m[1], m[2])
+			return err == nil && hasParts(out, outputs[i])
+		}
+		if isGood := try() || reads.MatchString(m[2]) && await.Until(try); !isGood {
+			s.t.Fatalf("%sgot %v\n%s\nwant\n%s", m[0], err, out, outputs[i])
+		}
+		s.code = cmp.Or(joinCode.FindString(out), s.code)
+	}
+}
+
+func hasParts(out, page string) bool {
+	plain := func(text string) string {
+		return strings.Join(strings.Fields(varies.ReplaceAllString(joinCode.ReplaceAllString(text, "CODE"), "$1")), " ")
+	}
+	parts := strings.Split(regexp.QuoteMeta(plain(page)), "…")
+	for i := range parts {
+		parts[i] = strings.TrimSpace(parts[i])
+	}
+	return regexp.MustCompile("^" + strings.Join(parts, ".*") + "$").MatchString(plain(out))
+}
+
+func (s *firstSite) run(machine, command string) (string, error) {
+	command = joinCode.ReplaceAllString(command, s.code)
+	if machine != "desk" {
+		return s.pi(machine).try("cd; " + regexp.MustCompile(`cistern_\S+\.deb`).ReplaceAllString(command, "cistern.deb"))
+	}
+	if strings.Contains(command, "kcat ") { // kcat can't log in at the fake broker
+		ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
+		defer cancel()
+		for r := range s.kafka.PollFetches(ctx).RecordsAll() {
+			s.records += fmt.Sprintf("%s  %s\n", r.Key, r.Value)
+		}
+		return s.records, nil
+	}
+	script := s.session + command
+	if strings.Contains(command, "scp ") {
+		script = fmt.Sprintf("scp() { cp %s/root/${1#*:} $2; }\n%s", s.pi("pi-1").root, script)
+		s.session += "cd plant-7\n"
+	} else if strings.HasPrefix(command, "export ") {
+		s.session += command + "\n"
+	}
+	return s.desk.try(script)
+}

@@ -1,0 +1,52 @@
+//go:build deb
+
+package deb
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/rig/rigtest"
+)
+
+// The versions that are installed and upgraded to.
+const (
+	older = "1.0.0"
+	newer = "1.1.0+2.g0123abc"
+)
+
+var (
+	programs rig.Programs // for this computer
+	boots    atomic.Int64 // of containers
+
+	debsFolder string
+	debsMu     sync.Mutex // held while a package is made
+)
+
+func TestMain(m *testing.M) {
+	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
+		debsFolder = dir
+		programs, err = rig.BuildPrograms(ctx, dir)
+		return err
+	}, nil)
+}
+
+// debFile returns the path of a package. It makes each package once.
+func debFile(t *testing.T, version, arch string) string {
+	t.Helper()
+	debsMu.Lock()
+	defer debsMu.Unlock()
+	path := filepath.Join(debsFolder, fmt.Sprintf("cistern_%s_%s.deb", version, arch))
+	if _, err := os.Stat(path); err != nil {
+		tool(t, "make", "-C", "../../..", "deb", "VERSION="+version, "ARCH="+arch, "OUT="+debsFolder)
+	}
+	return path
+}
+
+var must, within = rigtest.Must, rigtest.Within

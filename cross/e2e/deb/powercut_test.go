@@ -1,0 +1,143 @@
+//go:build deb
+
+package deb
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/vm"
+)
+
+const (
+	rounds         = 3
+	confirmedFirst = 200 // messages that are confirmed before a cut
+	// confirmedUnflushed messages need at least twelve commits, because the devices have at most 320 in flight. A cut keeps a
+	// quarter of all blocks, so a few commits could all survive by chance.
+	confirmedUnflushed = 4000
+	writesMax          = 60 // the cut follows within this many writes
+)
+
+// seed returns the seed for the cuts. CISTERN_CARD_SEED repeats the cuts of an earlier run.
+func seed(t *testing.T) uint64 {
+	s := uint64(time.Now().UnixNano())
+	if e := os.Getenv("CISTERN_CARD_SEED"); e != "" {
+		var err error
+		s, err = strconv.ParseUint(e, 10, 64)
+		must(t, err)
+	}
+	t.Logf("CISTERN_CARD_SEED=%d", s)
+	return s
+}
+
+// startGateway boots a Debian, and installs a package as a site of one gateway.
+func startGateway(t *testing.T, deb string, c *centre) *board {
+	b := startDebian(t, map[string]string{"p.deb": deb})
+	b.run(dpkgInstall + "p.deb; systemctl stop cistern; rm -r /var/lib/cistern; cistern site init --key-file " + etc + "/site.key; cat >" + etc + `/cistern.toml <<'END'
+site = { key_file = "site.key", bootstrap_expect = 1 }
+mqtt.listener = [{ address = ":1883", anonymous = true }]
+uplink.kafka.brokers = ["` + vm.Host + ":" + c.port + `"]
+END
+sync; systemctl start cistern`)
+	return b
+}
+
+// awaitDrained is a script that waits until all records are at the centre.
+const awaitDrained = awaitReady + "; cistern drain --until-empty"
+
+// Devices publish with QoS 1 while the gateway's power is cut several times, each time during a write. In the
+// first round the uplink is down. In the end all confirmed messages must be at the centre, once and in order.
+func TestPowerCuts(t *testing.T) {
+	t.Parallel()
+	s := seed(t)
+	random := rand.New(rand.NewPCG(s, 0))
+	c, l := startCentre(t), rig.NewLedger()
+	b := startGateway(t, debFile(t, older, "arm64"), c)
+	stop := publish(t, b, l)
+	for round := range rounds {
+		if round > 0 {
+			c.connect() // from now on a cut can also interrupt the drain
+		}
+		must(t, l.AwaitConfirmed(within(t, bootMax), confirmedFirst))
+		b.card.CutAfter(1+random.Int64N(writesMax), random.Uint64())
+		select {
+		case <-b.card.PowerLost():
+		case <-within(t, stepMax).Done():
+			t.Fatalf("too few writes to the card for the power cut\n%s", b.tail())
+		}
+		t.Logf("round %d: power cut with %d messages confirmed: %v", round+1, l.Tally().Confirmed, b.cutPower(0))
+		b.boot()
+	}
+	must(t, l.AwaitConfirmed(within(t, bootMax), confirmedFirst))
+	stop()
+	b.run(awaitDrained)
+	if v := c.compare(t, l); !v.Good() {
+		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
+	}
+}
+
+// A control for TestPowerCuts. The card ignores flushes, so messages must be lost. If none is lost, TestPowerCuts can't detect
+// losses either.
+func TestCardThatIgnoresFlushesLosesMessages(t *testing.T) {
+	t.Parallel()
+	c := startCentre(t)
+	b := startGateway(t, debFile(t, older, "arm64"), c)
+	b.run("sync")
+	b.card.IgnoreFlushes(true)
+	checkLoss(t, c, b, confirmedUnflushed)
+}
+
+// Another control for TestPowerCuts. The agent does not call fdatasync, so messages must be lost.
+func TestAgentWithoutSyncLosesMessages(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	file, err := filepath.Abs("../../../segstore/vfs/os_linux.go")
+	must(t, err)
+	text, err := os.ReadFile(file)
+	must(t, err)
+	const syncs = "unix.Fdatasync(f.fd)"
+	if n := strings.Count(string(text), syncs); n != 1 {
+		t.Fatalf("%s has %s %d times, want 1: change this test if the journal is now synced elsewhere", file, syncs, n)
+	}
+	putFiles(t, dir, map[string]string{
+		"other.go": strings.Replace(string(text), syncs, "error(nil)", 1), "overlay.json": fmt.Sprintf(`{"Replace": {%q: %q}}`, file, dir+"/other.go"),
+	})
+	tool(t, "env", "GOARCH=arm64", "go", "build", "-trimpath", "-overlay="+dir+"/overlay.json", "-o", dir, "cistern/agent/cistern")
+	c := startCentre(t)
+	checkLoss(t, c, startGateway(t, variant(t, debFile(t, older, "arm64"), "0.1", "cp "+dir+"/cistern usr/bin/"), c), confirmedFirst)
+}
+
+// checkLoss publishes, cuts the power and boots again, now with a card that does not ignore flushes. The test fails if all
+// confirmed messages reach the centre. Any other result shows a loss: the system does not boot, or the gateway refuses its data,
+// leads no partition, or drains only some messages.
+func checkLoss(t *testing.T, c *centre, b *board, confirmed int64) {
+	t.Helper()
+	l := rig.NewLedger()
+	stop := publish(t, b, l)
+	must(t, l.AwaitConfirmed(within(t, bootMax), confirmed))
+	t.Logf("power cut with %d messages confirmed: %v", l.Tally().Confirmed, b.cutPower(1))
+	stop()
+	b.card.IgnoreFlushes(false)
+	b.powerOn(b.ports, "")
+	if err := b.tryShell(); err != nil {
+		t.Logf("the system does not boot: all messages are lost\n%s", b.tail())
+		return
+	}
+	c.connect()
+	out := b.run(`until cistern update ready 2>/dev/null || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
+until cistern status | grep -E 'PARTITION_LEADERLESS|^waiting +none' || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
+journalctl -u cistern -b -o cat | tail -n 40`)
+	if strings.Contains(out, "goroutine ") {
+		t.Errorf("the agent panicked: for any content of the card it must end with an error\n%s", out)
+	}
+	if v := c.compare(t, l); v.Lost == 0 {
+		t.Error("no message was lost")
+	}
+}

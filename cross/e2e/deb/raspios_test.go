@@ -1,0 +1,208 @@
+//go:build deb
+
+package deb
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/await"
+)
+
+// raspiosPackages are the packages of Raspberry Pi OS Lite that matter for its first boot.
+const raspiosPackages = "systemd-sysv,udev,dbus,cloud-init,network-manager,systemd-timesyncd,dosfstools,e2fsprogs,procps"
+
+// raspiosFiles make a Debian boot as Raspberry Pi OS does. They follow its packages rpi-cloud-init-mods and userconf-pi.
+var raspiosFiles = map[string]string{
+	"etc/hostname":   "raspberrypi\n",
+	"etc/hosts":      "127.0.0.1 localhost\n",
+	"etc/machine-id": "uninitialized\n",
+	"etc/cloud/cloud.cfg.d/99_raspberry-pi.cfg":            "datasource_list: [ NoCloud, None ]\ndatasource:\n  NoCloud:\n    seedfrom: file:///boot/firmware\nnetwork: {config: disabled}\n",
+	"etc/systemd/system/cloud-init-main.service.d/pi.conf": "[Unit]\nRequiresMountsFor=/boot/firmware\n",
+	// Without a user from Imager, this wizard waits for a keyboard for ever. cloud-init's last stage then never runs.
+	"etc/systemd/system/userconfig.service": "[Service]\nType=oneshot\nExecStart=sleep infinity\n",
+	// Not on the Pi: shorter trials.
+	"etc/systemd/system/cistern-update.service.d/test.conf": "[Service]\nEnvironment=SETTLE_SECONDS=5\n",
+}
+
+// imagerFiles are on the FAT partition after Raspberry Pi Imager.
+var imagerFiles = map[string]string{
+	"meta-data":   "instance-id: rpi-imager-1\n",
+	"user-data":   "#cloud-config\nhostname: from-imager\nmanage_etc_hosts: true\nbootcmd: [[touch, /run/imager-was-here]]\n",
+	"cmdline.txt": "root=PARTUUID=1-02 rootwait resize\n",
+}
+
+// raspiosRoot returns a folder with a Debian 13 that boots like Raspberry Pi OS, and has the test's shell.
+func raspiosRoot(t *testing.T, arch string) string {
+	t.Helper()
+	root := unpackRoot(t, cached(t, "trixie-"+arch, raspiosPackages, func(archive string) {
+		if arch == "arm64" && exec.Command("arch-test", arch).Run() != nil { // the packages' scripts run in an emulator
+			tool(t, "sh", "-c", "mount -t binfmt_misc none /proc/sys/fs/binfmt_misc; /lib/systemd/systemd-binfmt qemu-aarch64.conf")
+		}
+		tool(t, "mmdebstrap", "--arch="+arch, "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+raspiosPackages, "trixie", archive)
+	}))
+	putFiles(t, root, raspiosFiles)
+	enable(t, root, "userconfig.service", "multi-user.target")
+	mask(t, root, "systemd-networkd.service", "systemd-networkd.socket", "systemd-networkd-wait-online.service", "systemd-firstboot.service")
+	must(t, os.MkdirAll(filepath.Join(root, "boot/firmware"), 0o755))
+	return root
+}
+
+// desk is an operator's computer, with the folder of a site. It has a network of its own, without DHCP and without a router.
+type desk struct {
+	t       *testing.T
+	site    string // the folder
+	network string // the name of the namespace
+}
+
+// Paths and addresses at a desk.
+const (
+	siteFolder  = "plant-7"
+	deskAddress = "10.7.0.1"
+)
+
+// newDesk makes the folder of a site, as docs/install.md does. The user press-7 gets the password "secret".
+func newDesk(t *testing.T, gateways int, deb string) *desk {
+	t.Helper()
+	d := &desk{t, filepath.Join(t.TempDir(), siteFolder), fmt.Sprintf("cistern-%d-%s", os.Getpid(), t.Name())}
+	tool(t, "ip", "netns", "add", d.network)
+	t.Cleanup(func() { _ = exec.Command("ip", "netns", "delete", d.network).Run() })
+	d.run("ip link add br0 type bridge; ip address add " + deskAddress + "/24 dev br0; ip link set br0 up")
+	d.run("cistern card new plant-7; echo secret | cistern user add press-7 --file plant-7/users; cp " + deb + " plant-7/")
+	d.run(fmt.Sprintf("sed -i 's/bootstrap_expect = 3/bootstrap_expect = %d/' plant-7/cistern.toml", gateways))
+	return d
+}
+
+func (d *desk) command(args ...string) *exec.Cmd {
+	c := exec.CommandContext(within(d.t, toolMax), "nsenter", append([]string{"--net=/run/netns/" + d.network}, args...)...)
+	c.Dir, c.SysProcAttr = filepath.Dir(d.site), rig.ChildAttributes()
+	c.Env = append(os.Environ(), "PATH="+filepath.Dir(programs.Cistern)+":"+os.Getenv("PATH"), "XDG_CONFIG_HOME="+c.Dir,
+		"CISTERN_KEY_FILE=plant-7/site.key", "SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1")
+	return c
+}
+
+// try runs a script, and returns its output.
+func (d *desk) try(script string) (string, error) {
+	out, err := d.command("sh", "-ec", script).CombinedOutput()
+	return string(out), err
+}
+
+func (d *desk) run(script string, want ...string) string {
+	d.t.Helper()
+	out, err := d.try(script)
+	if err != nil {
+		d.t.Fatalf("%s\n%v\n%s", script, err, out)
+	}
+	checkContains(d.t, script, out, want)
+	return out
+}
+
+func (d *desk) runFailing(script string, want ...string) {
+	d.t.Helper()
+	d.run("! "+script, want...)
+}
+
+// container is a gateway in a container, in the network of a desk. It boots in seconds.
+type container struct {
+	guest
+	desk    *desk
+	root    string
+	ip      string
+	process *exec.Cmd
+}
+
+// newContainer returns gateway n of a desk's site, with a card as Raspberry Pi Imager leaves it.
+func newContainer(d *desk, n int) *container {
+	c := &container{desk: d, root: raspiosRoot(d.t, "amd64"), ip: fmt.Sprint("10.7.0.1", n)}
+	c.guest = guest{t: d.t, shell: filepath.Join(c.root, shellPath)}
+	putFiles(d.t, c.drive(), imagerFiles)
+	putFiles(d.t, d.site, map[string]string{c.ip + ".toml": fmt.Sprintf("[machine]\nhostname = 'gateway-%d'\naddress = '%s/24'\nntp = ['%s']\n", n, c.ip, deskAddress)})
+	d.t.Cleanup(func() {
+		if d.t.Failed() {
+			out, _ := c.try("cat /boot/firmware/cistern/log.txt || true; journalctl -b -n 60 -u 'cistern*'")
+			d.t.Logf("%s:\n%s", c.ip, out)
+		}
+		c.kill()
+	})
+	return c
+}
+
+func (c *container) drive() string { return filepath.Join(c.root, "boot/firmware") }
+
+// card runs "cistern card" for this gateway.
+func (c *container) card(flags ...string) {
+	c.t.Helper()
+	c.desk.run(fmt.Sprintf("cistern card plant-7 --overlay plant-7/%s.toml %s %s", c.ip, c.drive(), strings.Join(flags, " ")))
+}
+
+// boot starts the container again. With a cable it is in the desk's network, and otherwise it has none.
+func (c *container) boot(hasCable bool) {
+	c.t.Helper()
+	c.kill()
+	network := "--private-network"
+	if hasCable {
+		network = "--network-bridge=br0"
+	}
+	c.process = c.desk.command("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--resolv-conf=off", "--kill-signal=SIGKILL", network,
+		fmt.Sprintf("--machine=%s-%d", strings.ReplaceAll(c.ip, ".", ""), boots.Add(1)), "--setenv=SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1", "--boot", "--directory", c.root)
+	process := c.process
+	process.Cancel = func() error { return process.Process.Signal(os.Interrupt) } // after SIGKILL the container would keep running
+	must(c.t, process.Start())
+	c.awaitShell()
+}
+
+// kill ends all processes at once. This is no power cut: the files keep all writes.
+func (c *container) kill() {
+	if c.process != nil {
+		_ = c.process.Process.Signal(os.Interrupt) // systemd-nspawn sends --kill-signal
+		_ = c.process.Wait()
+		c.process = nil
+	}
+}
+
+// awaitSetup waits until the setup script has ended, and returns its log if it has failed.
+func (c *container) awaitSetup() string {
+	c.t.Helper()
+	return c.run(`until [ ! -e /boot/firmware/cistern ] || systemctl -q is-failed cistern-card; do sleep 0.2; done
+cat /boot/firmware/cistern/log.txt 2>/dev/null || true`)
+}
+
+// awaitReady waits until the card is installed, and the gateway accepts devices.
+func (c *container) awaitReady() {
+	c.t.Helper()
+	if log := c.awaitSetup(); log != "" {
+		c.t.Fatalf("the setup has failed:\n%s", log)
+	}
+	c.run(awaitReady)
+}
+
+// publish publishes message n from the desk.
+func (c *container) publish(n int) {
+	c.t.Helper()
+	await.True(c.t, func() bool { _, err := c.desk.try("cistern status --gateway " + c.ip); return err == nil }, "the address %s", c.ip)
+	c.desk.run(fmt.Sprintf(`mosquitto_pub -h %s -u press-7 -P secret -q 1 -t plant/press -m '{"n":%d}'`, c.ip, n))
+}
+
+// variant returns a package with another version. A script can change its files.
+func variant(t *testing.T, deb, version, script string) string {
+	t.Helper()
+	dir := t.TempDir()
+	path := filepath.Join(dir, "cistern_"+version+".deb")
+	tool(t, "sh", "-ec", fmt.Sprintf("dpkg-deb -R %s %s/root; cd %[2]s/root; sed -i 's/^Version:.*/Version: %s/' DEBIAN/control\n%s\ndpkg-deb -Zgzip -z1 -b . %s",
+		deb, dir, version, script, path))
+	return path
+}
+
+// Scripts for variant.
+const (
+	endsAtOnce = `printf '#!/bin/sh\necho no such luck\nexit 1\n' >usr/bin/cistern`
+	unchanged  = ":"
+)
+
+// awaitReady is a script that waits until the gateway accepts devices.
+const awaitReady = "until cistern update ready 2>/dev/null && systemctl -q is-active cistern && ! systemctl list-jobs | grep -q cistern.service; do sleep 0.2; done"

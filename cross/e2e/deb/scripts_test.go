@@ -1,0 +1,167 @@
+package deb
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+// fakeRoot is a folder in which the package's scripts run as if it were the root of a file system.
+type fakeRoot struct {
+	t    *testing.T
+	root string
+}
+
+func newFakeRoot(t *testing.T) fakeRoot {
+	r := fakeRoot{t, t.TempDir()}
+	for _, dir := range []string{"bin", "var/lib/cistern", "var/lib/misc", "etc/cistern"} {
+		r.must(os.MkdirAll(r.path(dir), 0o755))
+	}
+	r.write("etc/cistern/site.key", "k")
+	r.replace("cistern", "exit 3") // no agent is running
+	return r
+}
+
+// path returns the path of a file of the fake root.
+func (r fakeRoot) path(name string) string { return filepath.Join(r.root, name) }
+
+func (r fakeRoot) must(err error) {
+	r.t.Helper()
+	if err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r fakeRoot) write(name, text string) {
+	r.t.Helper()
+	r.must(os.WriteFile(r.path(name), []byte(text), 0o644))
+}
+
+// replace replaces a program by a script.
+func (r fakeRoot) replace(name, script string) {
+	r.t.Helper()
+	r.must(os.WriteFile(r.path("bin/"+name), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
+}
+
+// run runs a script of the package, with its paths changed to the folder, and returns its output. The script
+// must succeed, because dpkg stops at an error.
+func (r fakeRoot) run(script string, args ...string) string {
+	r.t.Helper()
+	text, err := os.ReadFile(filepath.Join("../../packaging/deb", script))
+	r.must(err)
+	paths := strings.NewReplacer("/var/", r.path("var")+"/", "/etc/cistern", r.path("etc/cistern"),
+		"root:cistern", "root:nogroup", "group cistern", "group nogroup", "chgrp cistern", "chgrp nogroup",
+		"/run/systemd", r.path("run/systemd"), "/lib/systemd/", r.path("bin")+"/", "/usr/bin/deb-systemd", r.path("bin/deb-systemd"))
+	c := exec.CommandContext(r.t.Context(), "sh", append([]string{"-c", paths.Replace(string(text)), script}, args...)...)
+	c.Env = append(os.Environ(), "PATH="+r.path("bin")+":"+os.Getenv("PATH"))
+	out, err := c.CombinedOutput()
+	if err != nil {
+		r.t.Errorf("%s %v: %v\n%s", script, args, err, out)
+	}
+	return string(out)
+}
+
+// checkOutput checks that a script's output contains want.
+func (r fakeRoot) checkOutput(out, want string) {
+	r.t.Helper()
+	if !strings.Contains(out, want) {
+		r.t.Errorf("no %q in\n%s", want, out)
+	}
+}
+
+func (r fakeRoot) checkDeleted(names ...string) {
+	r.t.Helper()
+	for _, name := range names {
+		if _, err := os.Lstat(r.path(name)); !os.IsNotExist(err) {
+			r.t.Errorf("%s still exists: %v", name, err)
+		}
+	}
+}
+
+const undrained = "var/lib/misc/cistern.undrained"
+
+func TestPurgeReportsDeletedRecords(t *testing.T) {
+	r := newFakeRoot(t)
+	r.replace("cistern", `echo "waiting  40 records"`)
+	r.checkOutput(r.run("prerm", "remove"), "waiting on this gateway: 40 records")
+	r.run("postrm", "remove")
+	out := r.run("postrm", "purge")
+	r.checkOutput(out, "deleting records that are waiting: 40 records")
+	r.checkOutput(out, "etc/cistern: site.key")
+	r.checkDeleted("var/lib/cistern", "etc/cistern", undrained)
+	r.run("postrm", "purge") // again
+}
+
+func TestRemoveReportsBacklog(t *testing.T) {
+	r := newFakeRoot(t)
+	r.checkOutput(r.run("prerm", "remove"), "unknown, because the agent was not running")
+	r.replace("cistern", `printf 'waiting for another gateway. Nothing is lost.\nwaiting  none\n'`)
+	if out := r.run("prerm", "remove"); out != "" {
+		t.Errorf("without a backlog: got output %q", out)
+	}
+	r.checkDeleted(undrained)
+	r.write(undrained, "x")
+	if out := r.run("prerm", "upgrade", "2.0"); out != "" {
+		t.Errorf("an upgrade: got output %q", out)
+	}
+}
+
+// The service can make links in its folder. Scripts that run as root must not write to their targets.
+func TestRemoveFollowsNoLinkOfService(t *testing.T) {
+	r := newFakeRoot(t)
+	r.write("shadow", "root")
+	r.must(os.Symlink(r.path("shadow"), r.path("var/lib/cistern/undrained")))
+	r.run("prerm", "remove")
+	if b, err := os.ReadFile(r.path("shadow")); err != nil || string(b) != "root" {
+		t.Errorf("the target of the link was written: %q, %v", b, err)
+	}
+}
+
+// The package can be removed from a full disk, and if its data folder is a mount point.
+func TestRemoveAndPurgeIgnoreFileErrors(t *testing.T) {
+	r := newFakeRoot(t)
+	r.must(os.RemoveAll(r.path("var/lib/misc"))) // writing fails, as on a full disk
+	r.checkOutput(r.run("prerm", "remove"), "are waiting")
+	r.replace("rm", `case "$*" in -f*) exec /bin/rm "$@" ;; esac; echo "rm: Device or resource busy" >&2; exit 1`)
+	r.checkOutput(r.run("postrm", "purge"), "var/lib/cistern could not be deleted")
+}
+
+// Earlier versions gave /etc/cistern to the service's user. Root takes it over, and trusts nothing that it finds there.
+func TestUpgradeDistrustsFilesOfService(t *testing.T) {
+	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
+		t.Skip("needs root on Linux, to change owners")
+	}
+	r := newFakeRoot(t)
+	t.Setenv("DPKG_MAINTSCRIPT_NAME", "preinst")
+	r.replace("dpkg-statoverride", "exit 1")
+	shell := func(script string) string {
+		c := exec.Command("sh", "-ec", script)
+		c.Dir = r.path("etc/cistern")
+		out, err := c.CombinedOutput()
+		r.must(err)
+		return string(out)
+	}
+	shell(`umask 077; touch ../shadow cistern.toml; mkdir -m 777 certs; touch certs/.key; ln -s ../shadow users; ln -s ../.. certs/up; mkfifo fifo
+		chown -hR 65534 .; ln ../shadow hard; touch update.pub; ln -s /etc/ssl of-root`)
+	const list = `find . ../shadow -printf '%p %u:%g %m\n' | LC_ALL=C sort`
+	const want = `. root:nogroup 750
+../shadow root:root 600
+./certs root:nogroup 750
+./certs/.key root:nogroup 640
+./cistern.toml root:nogroup 640
+./hard root:root 600
+./of-root root:root 777
+./site.key root:nogroup 640
+`
+	r.checkOutput(r.run("postinst", "upgrade"), "sudo install -m 644 update.pub")
+	if got := shell(list); got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+	before := shell("touch update.pub;" + list)
+	if out := r.run("postinst", "upgrade"); out != "" || shell(list) != before {
+		t.Errorf("a second run has changed root's files:\n%s%s", out, shell(list))
+	}
+}

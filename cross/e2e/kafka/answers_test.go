@@ -1,0 +1,102 @@
+//go:build kafka && verify
+
+package kafka
+
+import (
+	"cmp"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"cistern/bridge/drain/kafkasink"
+	message "cistern/bridge/record"
+	"cistern/cross/internal/apachekafka"
+	"cistern/gossip/base/await"
+)
+
+// setTopicConfig changes a setting of a topic. The drain still has the old value, so the broker may refuse its
+// batches.
+func setTopicConfig(t *testing.T, b *apachekafka.Broker, topic, key, value string) {
+	t.Helper()
+	altered, err := admin(t, b).AlterTopicConfigs(await.Context(t), []kadm.AlterConfig{{Name: key, Value: &value}}, topic)
+	must(t, err)
+	must(t, altered[0].Err)
+}
+
+// ageSetting returns the name of the setting that limits the age of records.
+func ageSetting() string {
+	if strings.HasPrefix(cmp.Or(os.Getenv("KAFKA_VERSION"), apachekafka.Version), "2.") {
+		return "message.timestamp.difference.max.ms"
+	}
+	return "message.timestamp.before.max.ms"
+}
+
+// The drain handles error codes of a real broker as described in bridge/drain/ANSWERS.md.
+func TestErrorCodesAreHandled(t *testing.T) {
+	b := sharedBroker(t)
+	for code, setting := range map[string][2]string{
+		"MESSAGE_TOO_LARGE": {"max.message.bytes", "130"}, // enough for a batch with one record
+		"INVALID_TIMESTAMP": {ageSetting(), "3600000"},
+	} {
+		t.Run(code, func(t *testing.T) {
+			log := newBacklog(newTopic(t, b, "answers"), 0)
+			log.fill(t, 5, 10)
+			g := drainTo(t, b, log, newState(), nil)
+			g.awaitDrained()
+			setTopicConfig(t, b, log.id.Stream, setting[0], setting[1])
+			await.True(t, func() bool { // the broker applies the setting some time after it has confirmed it
+				log.fillAged(t, 1, 10, 3*time.Hour)
+				g.awaitDrained()
+				return strings.Contains(g.logs.String(), code)
+			}, "error code %s in the drain's log", code)
+			checkReceived(t, b, log, 0)
+		})
+	}
+}
+
+// A gateway whose clock is years ahead learns the broker's time from a refusal. The broker has a message for each record.
+func TestClockAhead(t *testing.T) {
+	const ahead = 5 * 365 * day
+	b := sharedBroker(t)
+	log := newBacklog(newTopic(t, b, "ahead"), 0)
+	setTopicConfig(t, b, log.id.Stream, strings.Replace(ageSetting(), "before", "after", 1), "3600000")
+	g := drainTo(t, b, log, newState(), func(c *kafkasink.Config) { c.Now = func() time.Time { return time.Now().Add(ahead) } })
+	await.True(t, func() bool { // the broker applies the setting some time after it has confirmed it
+		log.fillAged(t, 1, 15_000, -ahead)
+		g.awaitDrained()
+		return g.d.Status().Partitions[0].Retimed > 0
+	}, "retimed records")
+	if got := time.Duration(g.d.Status().Uplink.ClockAheadSeconds) * time.Second; (got - ahead).Abs() > time.Minute {
+		t.Errorf("the clock is %s ahead in the status, want %s", got, ahead)
+	}
+	checkReceived(t, b, log, 0)
+}
+
+// If a topic has the time of arrival as timestamp (LogAppendTime), the original time of a record is in
+// its header.
+func TestReplacedTimestampIsInHeader(t *testing.T) {
+	b := sharedBroker(t)
+	log := newBacklog(newTopic(t, b, "replaced"), 0)
+	setTopicConfig(t, b, log.id.Stream, "message.timestamp.type", "LogAppendTime")
+	const age = 3 * time.Hour
+	log.fillAged(t, 5, 10, age)
+	g := drainTo(t, b, log, newState(), nil)
+	g.awaitDrained()
+	g.stop()
+	checkReceived(t, b, log, 0)
+	for _, r := range readRecords(t, b, log.id.Stream) {
+		own := int64(0)
+		for _, h := range r.Headers {
+			if h.Key == message.HeaderTime {
+				own, _ = strconv.ParseInt(string(h.Value), 10, 64)
+			}
+		}
+		if since := r.Timestamp.Sub(time.UnixMilli(own)); since < age || since > age+time.Hour {
+			t.Fatalf("got timestamp %s and %s in the header, want a difference of about %s", r.Timestamp, time.UnixMilli(own), age)
+		}
+	}
+}

@@ -1,0 +1,53 @@
+//go:build kafka
+
+package kafka
+
+import (
+	"syscall"
+	"testing"
+	"time"
+
+	"cistern/cross/internal/apachekafka"
+	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+)
+
+// The gateway is killed while a paused broker has unanswered requests from it, and once more while it
+// drains. After each restart it continues without lost or duplicated records. This test runs for every
+// change.
+func TestKillWithUnansweredRequests(t *testing.T) {
+	b := startBroker(t, apachekafka.LongSessions)
+	g := startGateway(t, b, "mode = \"sequence\"\n") // in the table [uplink.kafka]
+	l := rig.NewLedger()
+	fleet := rig.StartFleet(t.Context(), g.Address, l, 4, 20*time.Millisecond)
+	awaitConfirmed := func(n int64) {
+		t.Helper()
+		must(t, l.AwaitConfirmed(await.Context(t), n))
+	}
+	awaitMoreRecords(t, b)
+
+	must(t, syscall.Kill(b.PID(), syscall.SIGSTOP))
+	awaitConfirmed(200)
+	g.Kill()
+	must(t, syscall.Kill(b.PID(), syscall.SIGCONT))
+	must(t, g.Start(await.Context(t)))
+	awaitConfirmed(100)
+
+	awaitMoreRecords(t, b)
+	g.Kill()
+	must(t, g.Start(await.Context(t)))
+	awaitConfirmed(100)
+
+	must(t, fleet.Stop())
+	must(t, g.AwaitDrained(await.Context(t), nil))
+	v, err := l.Compare(func(visit func(topic string, payload []byte)) error {
+		return central.NewReader(b.Addr()).Each(await.Context(t), metadata.DefaultStream, func(r central.Record) { visit(r.Key, r.Value) })
+	})
+	must(t, err)
+	t.Logf("%d messages confirmed, %d records at the centre", v.Confirmed, v.Arrived)
+	if !v.Good() {
+		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
+	}
+}

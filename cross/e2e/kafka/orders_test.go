@@ -1,0 +1,105 @@
+//go:build kafka && verify
+
+package kafka
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/agent/status"
+	"cistern/bridge/downlink"
+	"cistern/cross/internal/rig/rigtest"
+	"cistern/gossip/base/await"
+)
+
+// TestOrdersFromTheCentre: a device gets each order once and in order, whatever happens to the topic.
+func TestOrdersFromTheCentre(t *testing.T) {
+	b := startBroker(t, nil)
+	g := startGateway(t, b, rigtest.DownlinkTOML)
+	desk, press := rigtest.NewDesk(t, b.Addr()), rigtest.ConnectPress(t, g.Address, nil)
+	awaitStatus := func(wanted func(*downlink.Status) bool) {
+		t.Helper()
+		must(t, g.AwaitStatus(await.Context(t), func(d *status.Document) bool { return wanted(d.Downlink) }))
+	}
+	// whileOff changes the centre while the gateway is stopped. Then the device must get these orders, and no others.
+	whileOff := func(change func(), gap string, ids ...string) {
+		t.Helper()
+		press.Off()
+		must(t, g.Terminate())
+		change()
+		must(t, g.Start(await.Context(t)))
+		press = rigtest.ConnectPress(t, g.Address, nil)
+		press.Expect(ids...)
+		desk.Expect(ids[len(ids)-1], downlink.Delivered)
+		awaitStatus(func(s *downlink.Status) bool {
+			return s.LastGap == nil && gap == "" || s.LastGap != nil && strings.Contains(s.LastGap.Text, gap) && gap != ""
+		})
+	}
+	send := func(ids ...string) {
+		for _, id := range ids {
+			desk.Send(rigtest.Order(id, "mqtt.expiry=3600"))
+		}
+	}
+	awaitStatus(func(s *downlink.Status) bool { return s.IsReading }) // it has created the topic
+
+	for _, codec := range []kgo.CompressionCodec{kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
+		client, err := kgo.NewClient(kgo.SeedBrokers(b.Addr()), kgo.TransactionalID("desk"), kgo.ProducerBatchCompression(codec))
+		must(t, err)
+		for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit, kgo.TryAbort} {
+			id := map[kgo.TransactionEndTry]string{kgo.TryAbort: "aborted", kgo.TryCommit: "committed"}[end]
+			must(t, client.BeginTransaction())
+			must(t, client.ProduceSync(await.Context(t), rigtest.Order(id, "padding="+strings.Repeat("x", 1000))).FirstErr())
+			must(t, client.EndTransaction(await.Context(t), end))
+		}
+		client.Close()
+		press.Expect("committed")
+	}
+	send("0")
+	press.Expect("0")
+	desk.Expect("0", downlink.Delivered)
+
+	backup := filepath.Join(t.TempDir(), "backup")
+	restart := func(meanwhile func()) {
+		must(t, b.Stop())
+		meanwhile()
+		must(t, b.Start(t.Context()))
+	}
+	whileOff(func() {
+		send("1")
+		restart(func() { must(t, os.CopyFS(backup, os.DirFS(b.Data()))) })
+		send("2", "3")
+	}, "", "1", "2", "3")
+	whileOff(func() {
+		restart(func() { must(t, os.RemoveAll(b.Data())); must(t, os.CopyFS(b.Data(), os.DirFS(backup))) })
+		send("4", "5", "6")
+	}, "perhaps from a backup", "4", "5", "6")
+	whileOff(func() {
+		send("deleted")
+		deleteRecords(t, b, rigtest.OrdersTopic)
+		send("7")
+	}, "has deleted up to 1 command", "7")
+
+	// Kafka deletes the group's offset with the topic. So the site can't tell that from an old image of its own disk.
+	press.Off()
+	must(t, g.Terminate())
+	a := admin(t, b)
+	_, err := a.DeleteTopic(await.Context(t), rigtest.OrdersTopic)
+	must(t, err)
+	await.True(t, func() bool {
+		_, err = a.CreateTopic(await.Context(t), 2, 1, nil, rigtest.OrdersTopic)
+		return err == nil
+	}, "the new topic")
+	send("unproven")
+	must(t, g.Start(await.Context(t)))
+	press = rigtest.ConnectPress(t, g.Address, nil)
+	send("8")
+	press.Expect("8")
+	desk.Expect("unproven", downlink.Unknown)
+	awaitStatus(func(s *downlink.Status) bool {
+		return s.HeldBack == 1 && strings.Contains(s.LastGap.Text, "goes on at offset 0")
+	})
+}

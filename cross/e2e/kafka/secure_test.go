@@ -1,0 +1,193 @@
+//go:build kafka && verify
+
+package kafka
+
+import (
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/auth/certs/certstest"
+	"cistern/cross/internal/apachekafka"
+	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+)
+
+// The broker and the password in the first section of docs/centre.md.
+const pageBroker, pagePassword = "kafka.example.com:9093", "PASSWORD"
+
+// secureBroker is a broker with TLS, SCRAM and ACLs. Its plain listener is for the administrator.
+type secureBroker struct {
+	*apachekafka.Broker
+	jars      *apachekafka.Libs
+	authority *certstest.Authority
+	secure    string // address of the listener with TLS and SCRAM
+	hidden    string // the same for a listener that advertises a closed port
+}
+
+func startSecureBroker(t *testing.T) *secureBroker {
+	t.Helper()
+	jars := libs
+	if strings.HasPrefix(libs.Version(), "2.") { // with the jars of pom.xml, that broker fails to store ACLs
+		var err error
+		jars, err = apachekafka.FetchLibs(t.Context(), libsDir, t.Logf)
+		must(t, err)
+	}
+	b, err := apachekafka.NewBroker(t.Context(), jars, apachekafka.Options{Dir: t.TempDir()})
+	must(t, err)
+	s := &secureBroker{b, jars, certstest.New(t, "data centre"), freeAddress(t), freeAddress(t)}
+	certFile, keyFile := s.authority.Issue("kafka")
+	pair := certstest.Load(t, certFile, keyFile)
+	key, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
+	must(t, err)
+	oneLine := func(kind string, der []byte) string {
+		return strings.ReplaceAll(string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})), "\n", " ")
+	}
+	const scram = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+	properties := map[string]string{
+		"listeners":                      fmt.Sprintf("%s,SECURE://%s,HIDDEN://%s", b.Listeners(), s.secure, s.hidden),
+		"advertised.listeners":           fmt.Sprintf("PLAINTEXT://%s,SECURE://%s,HIDDEN://%s", b.Addr(), s.secure, freeAddress(t)),
+		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SECURE:SASL_SSL,HIDDEN:SASL_SSL",
+		"sasl.enabled.mechanisms":        "SCRAM-SHA-512",
+		"ssl.keystore.type":              "PEM",
+		"ssl.keystore.key":               oneLine("PRIVATE KEY", key),
+		"ssl.keystore.certificate.chain": oneLine("CERTIFICATE", pair.Certificate[0]),
+		"authorizer.class.name":          "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+		"super.users":                    "User:ANONYMOUS",
+
+		"listener.name.secure.scram-sha-512.sasl.jaas.config": scram,
+		"listener.name.hidden.scram-sha-512.sasl.jaas.config": scram,
+	}
+	maps.Copy(properties, apachekafka.LongSessions)
+	must(t, b.SetProperties(properties))
+	t.Cleanup(b.Kill)
+	must(t, b.Start(t.Context()))
+	return s
+}
+
+func freeAddress(t *testing.T) string {
+	t.Helper()
+	address, err := rig.FreeAddress()
+	must(t, err)
+	return address
+}
+
+// runScripts runs the lines of a text that call one of Kafka's scripts.
+func (s *secureBroker) runScripts(t *testing.T, text, script string) {
+	t.Helper()
+	class := map[string]string{"kafka-configs.sh": "kafka.admin.ConfigCommand", "kafka-acls.sh": "kafka.admin.AclCommand"}[script]
+	lines := regexp.MustCompile(`(?m)^\$ `+script+` (.*)$`).FindAllStringSubmatch(strings.ReplaceAll(text, "\\\n", ""), -1)
+	if len(lines) == 0 {
+		t.Fatalf("the page has no line with %s", script)
+	}
+	for _, line := range lines {
+		args := strings.Fields(strings.NewReplacer("$ADMIN", "--bootstrap-server "+s.Addr(), "'", "").Replace(line[1]))
+		if out, err := s.jars.Tool(t.Context(), class, args...).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v\n%s", line[0], err, out)
+		}
+	}
+}
+
+// startGateway starts a gateway with this uplink and the page's files, and publishes records.
+func (s *secureBroker) startGateway(t *testing.T, uplink, password string) (*rig.Gateway, *rig.Ledger) {
+	t.Helper()
+	dir := t.TempDir()
+	authority, err := os.ReadFile(s.authority.File)
+	must(t, err)
+	must(t, os.WriteFile(filepath.Join(dir, "kafka-ca.pem"), authority, 0o600))
+	must(t, os.WriteFile(filepath.Join(dir, "kafka-password"), []byte(password+"\n"), 0o600))
+	g, err := rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), "", strings.Replace(uplink, pageBroker, s.secure, 1))
+	must(t, err)
+	must(t, g.Start(await.Context(t)))
+	t.Cleanup(g.Kill)
+	ledger := rig.NewLedger()
+	f := rig.StartFleet(t.Context(), g.Address, ledger, 1, 10*time.Millisecond)
+	must(t, ledger.AwaitConfirmed(await.Context(t), 20))
+	must(t, f.Stop())
+	return g, ledger
+}
+
+// awaitWarning waits until a warning of the gateway has a text. The page must have that text, too.
+func awaitWarning(t *testing.T, g *rig.Gateway, page, text string) {
+	t.Helper()
+	if !strings.Contains(page, text) {
+		t.Errorf("docs/centre.md does not have %q", text)
+	}
+	var last string
+	if !await.Until(func() bool {
+		if d, err := g.Status(t.Context()); err == nil {
+			last = fmt.Sprint(d.Health)
+		}
+		return strings.Contains(last, text)
+	}) {
+		t.Errorf("got the warnings %s, want one with %q", last, text)
+	}
+}
+
+// expectCheck runs `cistern check` beside a gateway.
+func expectCheck(t *testing.T, g *rig.Gateway, fails bool, pattern string) {
+	t.Helper()
+	out, err := g.Run("check")
+	if (err != nil) != fails || !regexp.MustCompile(pattern).MatchString(fmt.Sprint(out, err)) { // the error has the output
+		t.Errorf("cistern check: got %v\n%s\nwant a failure: %t, and %s", err, out, fails, pattern)
+	}
+}
+
+// The first section of docs/centre.md works with its configuration and its commands for the administrator. For each usual
+// mistake, the status has the words in the page's table. (60 s)
+func TestUplinkPage(t *testing.T) {
+	text, err := os.ReadFile("../../../docs/centre.md")
+	must(t, err)
+	page, _, _ := strings.Cut(string(text), "\n## Check the upstream")
+	uplink := regexp.MustCompile("(?s)```toml\n(.*?)```").FindStringSubmatch(page)[1]
+	s := startSecureBroker(t)
+	s.runScripts(t, page, "kafka-configs.sh")
+	change := func(pattern, to string) string { return regexp.MustCompile(pattern).ReplaceAllString(uplink, to) }
+	g, ledger := s.startGateway(t, uplink, pagePassword)
+	awaitWarning(t, g, page, "no right to")
+	expectCheck(t, g, true, `(?s)FAILED +topic mqtt .*kafka-acls.sh .*warning +lease groups .*Guarantee: none`)
+
+	s.runScripts(t, page, "kafka-acls.sh")
+	expectCheck(t, g, false, `(?s)ok +TLS .*ok +authentication .*ok +lease groups .*Guarantee: exactly-once`)
+	mistakes := map[string]*rig.Gateway{}
+	for warning, wrong := range map[string]string{
+		"signed by an authority that this gateway does not know": change(`ca_file.*`, ""),
+		"the centre's certificate is for":                        change(`ca_file.*`, "$0\nserver_name = 'other'"),
+		"the centre requires TLS":                                change(`\[uplink.kafka.tls\]\nca_file.*`, ""),
+		"this port seems to be without TLS":                      change(pageBroker, s.Addr()),
+		"it may require a user":                                  change(`(?s)\[uplink.kafka.sasl\].*`, ""),
+		"set another mechanism":                                  change(`SCRAM-SHA-512`, "PLAIN"),
+		"advertised address":                                     change(pageBroker, s.hidden),
+	} {
+		mistakes[warning], _ = s.startGateway(t, wrong, pagePassword)
+	}
+	mistakes["or the password"], _ = s.startGateway(t, uplink, "wrong")
+	for warning, g := range mistakes {
+		awaitWarning(t, g, page, warning)
+		expectCheck(t, g, true, `(?s)FAILED +(TLS|authentication|broker 1) .*fix: `)
+		g.Kill()
+	}
+
+	must(t, g.AwaitDrained(await.Context(t), nil))
+	reader := central.NewReader(s.Addr())
+	if n, err := reader.Count(await.Context(t), metadata.DefaultStream); err != nil || n != ledger.Tally().Confirmed {
+		t.Errorf("got %d records at the centre, %v; want %d", n, err, ledger.Tally().Confirmed)
+	}
+	must(t, g.Terminate()) // after a refusal, reports pause for ten minutes
+	must(t, g.Start(await.Context(t)))
+	await.True(t, func() bool {
+		n, err := reader.Count(t.Context(), metadata.StatusStream)
+		return err == nil && n > 0
+	}, "a report at the centre")
+	must(t, g.AwaitStatus(await.Context(t), func(d *status.Document) bool { return !strings.Contains(fmt.Sprint(d.Health), "no right") }))
+}

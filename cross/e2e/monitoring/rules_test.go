@@ -1,0 +1,137 @@
+package monitoring
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/util/annotations"
+)
+
+var language = parser.NewParser(parser.Options{})
+
+// rules returns all alert rules by name. It fails if Prometheus would not load the file.
+func rules(t *testing.T) map[string]rulefmt.Rule {
+	t.Helper()
+	file, errs := rulefmt.ParseFile("../../../docs/monitoring/alerts.yml", false, model.UTF8Validation, language, nil)
+	if len(errs) > 0 {
+		t.Fatal(errs)
+	}
+	all := map[string]rulefmt.Rule{}
+	for _, group := range file.Groups {
+		for _, rule := range group.Rules {
+			all[rule.Alert] = rule
+		}
+	}
+	return all
+}
+
+func TestRulesAreComplete(t *testing.T) {
+	all := rules(t)
+	if len(all) < 40 {
+		t.Errorf("got %d rules, want 40 or more", len(all))
+	}
+	for name, r := range all {
+		severity := r.Labels["severity"]
+		if severity != "critical" && severity != "warning" || r.For == 0 || r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
+			t.Errorf("%s lacks a severity, a time, a summary or a description", name)
+		}
+	}
+}
+
+// TestAlerts evaluates rules as Prometheus does, for series with one sample a minute.
+func TestAlerts(t *testing.T) {
+	const up = `up{job="cistern",site="plant-7",instance="a:7614"} `
+	const untilFull, filling = `cistern_storage_time_until_full_seconds{instance="a"} `, `cistern_storage_filling{instance="a"} `
+	const minute, hour = time.Minute, time.Hour
+	for name, c := range map[string]struct {
+		alert  string
+		series string // one a line
+		at     time.Duration
+		fires  bool
+	}{
+		"uplink down":              {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 1x30`, 20 * minute, true},
+		"uplink short down":        {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 0x5 1x10 0x20`, 16 * minute, false},
+		"drain stopped":            {"CisternDrainStopped", `cistern_warning{code="DRAIN_STOPPED",instance="a"} 1x30`, 10 * minute, true},
+		"election":                 {"CisternPartitionLeaderless", `cistern_warning{code="PARTITION_LEADERLESS",instance="a"} 0x5 1x2 0x20`, 8 * minute, false},
+		"gateway gone":             {"CisternGatewayUnreachable", up + "1x5 0x30", 20 * minute, true},
+		"gateway restarts":         {"CisternGatewayUnreachable", up + "1x5 0x3 1x30", 9 * minute, false},
+		"an update, then a trial":  {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1x10 2x5 3x30`, 30 * minute, false},
+		"crash loop":               {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1+1x60`, 20 * minute, true},
+		"backlog grows":            {"CisternDiskFullSoon", untilFull + "200000-60x60\n" + filling + "1x60", hour, true},
+		"backlog grows slowly":     {"CisternDiskFullSoon", untilFull + "3e7-60x60\n" + filling + "1x60", hour, false},
+		"small disk, no backlog":   {"CisternDiskFullSoon", untilFull + "200000x60\n" + filling + "0x60", hour, false},
+		"small disk, short outage": {"CisternDiskFullSoon", untilFull + "200000x60\n" + filling + "0x50 1x10", hour, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := fires(t, rules(t)[c.alert], c.series, c.at); got != c.fires {
+				t.Errorf("%s fires after %s: got %v, want %v", c.alert, c.at, got, c.fires)
+			}
+		})
+	}
+}
+
+// fires reports whether the rule fires at a time: whether its expression had a result at each minute of rule.For before.
+func fires(t *testing.T, rule rulefmt.Rule, series string, at time.Duration) bool {
+	t.Helper()
+	engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1e6, Timeout: time.Minute, Parser: language})
+	end := time.Unix(0, 0).Add(at)
+	q, err := engine.NewRangeQuery(context.Background(), database(t, series), nil, rule.Expr, end.Add(-time.Duration(rule.For)), end, time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer q.Close()
+	result, err := q.Exec(context.Background()).Matrix()
+	if err != nil {
+		t.Fatal(err)
+	}
+	steps := int(time.Duration(rule.For)/time.Minute) + 1
+	return len(result) == 1 && len(result[0].Floats) == steps
+}
+
+// database has series in the notation of Prometheus' own tests, such as up{job="cistern"} 1x5 0x3.
+func database(t *testing.T, text string) storage.Queryable {
+	t.Helper()
+	var all []storage.Series
+	for line := range strings.Lines(text) {
+		l, values, err := language.ParseSeriesDesc(strings.TrimSpace(line))
+		if err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+		s := promql.Series{Metric: l}
+		for i, v := range values {
+			s.Floats = append(s.Floats, promql.FPoint{T: int64(i) * time.Minute.Milliseconds(), F: v.Value})
+		}
+		all = append(all, promql.NewStorageSeries(s))
+	}
+	return &storage.MockQueryable{MockQuerier: &storage.MockQuerier{
+		SelectMockFunction: func(_ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
+			found := &seriesSet{next: -1}
+			for _, s := range all {
+				if !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(s.Labels().Get(m.Name)) }) {
+					found.all = append(found.all, s)
+				}
+			}
+			return found
+		},
+	}}
+}
+
+// seriesSet implements storage.SeriesSet.
+type seriesSet struct {
+	all  []storage.Series
+	next int
+}
+
+func (s *seriesSet) Next() bool                        { s.next++; return s.next < len(s.all) }
+func (s *seriesSet) At() storage.Series                { return s.all[s.next] }
+func (s *seriesSet) Err() error                        { return nil }
+func (s *seriesSet) Warnings() annotations.Annotations { return nil }

@@ -1,0 +1,251 @@
+package operations
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/cross/internal/guarantees"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/rig/rigtest"
+	"cistern/gossip/base/await"
+)
+
+const (
+	seedsDefault = 12
+	stepsMax     = 16 // of one seed, without the first ones that form a site
+	parallelMax  = 8  // seeds at the same time; most of the time they wait for timeouts
+)
+
+var programs rig.Programs
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	parallel := parallelMax
+	if testing.Short() { // with the race detector, this process is too slow for that many centres
+		parallel = 2
+	}
+	if err := flag.Set("test.parallel", strconv.Itoa(parallel)); err != nil {
+		panic(err)
+	}
+	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
+		programs, err = rig.BuildPrograms(ctx, dir)
+		return err
+	}, nil)
+}
+
+// number returns the number in an environment variable, or standard if it is not set.
+func number(t *testing.T, name string, standard int) int {
+	n, err := strconv.Atoi(cmp.Or(os.Getenv(name), strconv.Itoa(standard)))
+	if err != nil {
+		t.Fatalf("%s: %v", name, err)
+	}
+	return n
+}
+
+// Random operations lose no confirmed record.
+func TestRandomOperations(t *testing.T) {
+	first := rand.IntN(1 << 30)
+	if os.Getenv("CISTERN_OPERATIONS_BASE") != "fresh" {
+		first = number(t, "CISTERN_OPERATIONS_BASE", 1)
+	}
+	for seed := first; seed < first+number(t, "CISTERN_OPERATIONS_SEEDS", seedsDefault); seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			random := rand.New(rand.NewPCG(uint64(seed), 0))
+			var begin []step
+			if seed%2 == 0 {
+				begin = []step{{"new-gateway", "b"}, {"new-gateway", "c"}, {"form-site", "x"}}
+			}
+			end := len(begin) + 4 + random.IntN(stepsMax-3)
+			n := 0
+			runUntilNil(t, func(w *walk) step {
+				n++
+				switch {
+				case n <= len(begin):
+					return begin[n-1]
+				case n <= end:
+					return w.chooseStep(random)
+				}
+				return nil
+			}).report(t)
+		})
+	}
+}
+
+// rareSteps are sequences that the fixed seeds don't have: a site of one is restored from before its second gateway joined,
+// and the last in-sync replica has a backlog when its disk is swapped.
+const rareSteps = "join-site a x; records 1; save-image a; copy-card a b; uplink-down; records 60; restore-image a 1; records 60" +
+	"| join-site a x; records 1; save-image a; copy-card a b; records 60; uplink-down; power-off b; new-address a; restore-image a 1; records 300" +
+	"| new-gateway b; new-gateway c; form-site x; uplink-down; records 60; shut-down c; shut-down b; shut-down a; swap-cards a b; start a; start b; start c; records 20"
+
+// TestSteps performs the steps in CISTERN_OPERATIONS_STEPS, like "copy-card a b; records 20", or else rareSteps. A |
+// separates sequences that run in parallel.
+func TestSteps(t *testing.T) {
+	for script := range strings.SplitSeq(cmp.Or(os.Getenv("CISTERN_OPERATIONS_STEPS"), rareSteps), "|") {
+		t.Run("", func(t *testing.T) {
+			t.Parallel()
+			var steps []step
+			for text := range strings.SplitSeq(script, ";") {
+				if s := strings.Fields(text); len(s) > 0 {
+					steps = append(steps, s)
+				}
+			}
+			runSteps(t, steps).report(t)
+		})
+	}
+}
+
+// chooseStep returns a random step that is possible now.
+func (w *walk) chooseStep(random *rand.Rand) step {
+	total := 0
+	for _, o := range operations {
+		total += o.weight
+	}
+	for {
+		n := random.IntN(total)
+		for _, o := range operations {
+			n -= o.weight
+			if n >= 0 {
+				continue
+			}
+			if choices := o.choices(w); len(choices) > 0 {
+				return append(step{o.name}, choices[random.IntN(len(choices))]...)
+			}
+			break
+		}
+	}
+}
+
+// runSteps performs the given steps and checks the result.
+func runSteps(t *testing.T, steps []step) *outcome {
+	return runUntilNil(t, func(*walk) step {
+		if len(steps) == 0 {
+			return nil
+		}
+		next := steps[0]
+		steps = steps[1:]
+		return next
+	})
+}
+
+// Kinds of errors beside those of rig.Fault.
+const (
+	stepFailed   = "a step failed"
+	notLive      = "a site stopped without one gateway"
+	finishFailed = "the final check failed"
+)
+
+// outcome is the result of a sequence of steps.
+type outcome struct {
+	steps     []step                       // steps that were performed
+	confirmed int64                        // number of confirmed records
+	excused   map[guarantees.Exception]int // number of faults by exception
+	notes     []string
+	kinds     []string // of err, the worst first; nil without an error
+	err       error
+	log       string // output of the gateways, after an error
+}
+
+// runUntilNil performs steps until next returns nil, and checks the records at the centre.
+func runUntilNil(t *testing.T, next func(*walk) step) *outcome {
+	dir, err := os.MkdirTemp("", "cistern-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	w, o := newWalk(programs, dir), &outcome{}
+	defer w.close()
+	err = withTimeout(t, w.begin)
+	for err == nil {
+		s := next(w)
+		if s == nil {
+			break
+		}
+		err = withTimeout(t, func(ctx context.Context) error {
+			done, err := w.perform(ctx, s)
+			if done {
+				o.steps = append(o.steps, s)
+			}
+			return err
+		})
+	}
+	o.kinds = []string{stepFailed}
+	if err == nil {
+		o.kinds = []string{finishFailed}
+		err = withTimeout(t, w.startAll)
+	}
+	if err == nil {
+		o.kinds = []string{notLive}
+		err = w.checkLiveness(t, len(o.steps))
+	}
+	if err == nil {
+		o.kinds = []string{finishFailed}
+		err = withTimeout(t, func(ctx context.Context) error {
+			faults, err := w.finish(ctx)
+			if err == nil && len(faults) > 0 {
+				o.kinds, err = kinds(faults), fmt.Errorf("%w\n%s", faultError(faults), w.status)
+			}
+			return err
+		})
+	}
+	o.err = err
+	if err == nil {
+		o.kinds = nil
+	} else if os.Getenv("CISTERN_OPERATIONS_LOGS") != "" {
+		o.log = w.allOutput()
+	}
+	o.notes = w.notes
+	o.confirmed, o.excused = w.ledger.Tally().Confirmed, w.excused
+	return o
+}
+
+// withTimeout calls do with a timeout that is long enough for a busy machine.
+func withTimeout(t *testing.T, do func(context.Context) error) error {
+	limit := time.Duration(number(t, "CISTERN_OPERATIONS_LIMIT", int(await.Limit/time.Second))) * time.Second
+	ctx, cancel := context.WithTimeoutCause(t.Context(), limit, fmt.Errorf("timeout after %s", limit))
+	defer cancel()
+	return do(ctx)
+}
+
+// report logs the steps, and fails the test after an error. With
+// CISTERN_OPERATIONS_SHRINK it first removes the steps that are not needed for the error.
+func (o *outcome) report(t *testing.T) {
+	if o.err != nil && os.Getenv("CISTERN_OPERATIONS_SHRINK") != "" {
+		o = o.shrink(t)
+	}
+	var list, script strings.Builder
+	for i, s := range o.steps {
+		fmt.Fprintf(&list, "%3d. %s\n", i+1, s.describe())
+		script.WriteString(s.String() + "; ")
+	}
+	for _, n := range o.notes {
+		fmt.Fprintf(&list, "     %s\n", n)
+	}
+	t.Logf("%d records acknowledged; exceptions: %v\n%s", o.confirmed, o.excused, &list)
+	if o.err != nil {
+		t.Errorf("%v\n\nto repeat: CISTERN_OPERATIONS_STEPS='%s' go test -run TestSteps -v ./cross/e2e/operations\n%s", o.err, strings.TrimSuffix(script.String(), "; "), o.log)
+	}
+}
+
+// shrink removes one step after the other, the last one first, if the same kind of error
+// occurs without it.
+func (o *outcome) shrink(t *testing.T) *outcome {
+	for i := len(o.steps) - 1; i >= 0; i-- {
+		if i >= len(o.steps) {
+			continue
+		}
+		if shorter := runSteps(t, slices.Delete(slices.Clone(o.steps), i, i+1)); shorter.err != nil && shorter.kinds[0] == o.kinds[0] {
+			o = shorter
+		}
+	}
+	return o
+}

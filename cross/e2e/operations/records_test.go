@@ -1,0 +1,137 @@
+package operations
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/guarantees"
+	"cistern/gossip/metadata"
+)
+
+// record identifies a record by its MQTT topic and sequence number.
+type record struct {
+	Topic string `json:"topic"`
+	Seq   int64  `json:"seq"`
+}
+
+// records is a set of records.
+type records map[record]struct{}
+
+func (r records) has(one record) bool {
+	_, ok := r[one]
+	return ok
+}
+
+const payloadStart = `{"topic":`
+
+func payload(topic string, seq int64) []byte {
+	return fmt.Appendf(nil, payloadStart+`%q,"seq":%d}`, topic, seq)
+}
+
+func parseRecord(payload []byte) (r record, ok bool) {
+	err := json.Unmarshal(payload, &r)
+	return r, err == nil
+}
+
+// find adds all records whose payload is in a file of the folder, whatever its format.
+func (r records) find(dir string) error {
+	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil // a running gateway removed it
+		}
+		if err != nil || !entry.Type().IsRegular() {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		for {
+			start := bytes.Index(text, []byte(payloadStart))
+			if start < 0 {
+				return err
+			}
+			text = text[start:]
+			var found record
+			if end := bytes.IndexByte(text, '}'); end > 0 && json.Unmarshal(text[:end+1], &found) == nil {
+				r[found] = struct{}{}
+			}
+			text = text[1:]
+		}
+	})
+}
+
+// existing returns all records that are on a card or at the centre.
+func (w *walk) existing(ctx context.Context) (records, error) {
+	found := records{}
+	for _, g := range w.gateways {
+		if err := found.find(g.data()); err != nil {
+			return nil, err
+		}
+	}
+	stored, err := w.atCentre(ctx)
+	maps.Copy(found, stored)
+	maps.Copy(w.seenAtCentre, stored)
+	return found, err
+}
+
+func (w *walk) atCentre(ctx context.Context) (records, error) {
+	all, err := w.readCentre(ctx)
+	stored := records{}
+	for _, u := range all {
+		if r, ok := parseRecord(u.Value); ok {
+			stored[r] = struct{}{}
+		}
+	}
+	return stored, err
+}
+
+func (w *walk) readCentre(ctx context.Context) (all []central.Record, err error) {
+	err = central.NewReader(w.centre.Address()).Each(ctx, stream, func(r central.Record) { all = append(all, r) })
+	return all, err
+}
+
+// trackDestroyed calls do and updates w.gone, with e for the records that it destroys. do may destroy records or restore
+// destroyed ones. The centre must be running before and after.
+func (w *walk) trackDestroyed(ctx context.Context, e guarantees.Exception, do func() error) error {
+	before, err := w.existing(ctx)
+	if err != nil {
+		return err
+	}
+	if err := do(); err != nil {
+		return err
+	}
+	after, err := w.existing(ctx)
+	if err != nil {
+		return err
+	}
+	for r := range after {
+		if w.gone[r] != guarantees.UncleanElection || !before.has(r) {
+			delete(w.gone, r)
+		}
+		delete(before, r)
+	}
+	for r := range before {
+		w.gone[r] = e
+	}
+	return nil
+}
+
+// noteUncleanElection notes the records that an unclean election may have discarded: a replaced disk had them in a replica of the
+// partition. A gateway that was not in sync may still have their bytes, in a parked log that it has handed over, or unsynced.
+func (w *walk) noteUncleanElection(p metadata.PartitionID) {
+	for r, locations := range w.inventory {
+		if w.gone[r] == "" && slices.ContainsFunc(locations, func(at location) bool { return at.log == p }) {
+			w.gone[r] = guarantees.UncleanElection
+		}
+	}
+}

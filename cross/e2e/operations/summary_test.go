@@ -1,0 +1,95 @@
+package operations
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/agent/status"
+	"cistern/cross/internal/guarantees"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/metadata"
+	"cistern/gossip/quorum"
+)
+
+// erasure is the end of a disk that belonged to a site.
+type erasure struct {
+	disk, siteID string
+	witnesses    []string // the disks of the site's other gateways at that time
+}
+
+// noteErasure is called before the disk of a stopped gateway is erased.
+func (g *gateway) noteErasure() {
+	r, err := quorum.Inspect(filepath.Join(g.data(), "quorum"))
+	if err != nil || r.Site == "" || g.site == "" {
+		return // no other gateway relied on this disk
+	}
+	e := erasure{disk: g.topic(), siteID: r.Site}
+	for _, other := range g.w.members(g.site) {
+		if other != g {
+			e.witnesses = append(e.witnesses, other.topic())
+		}
+	}
+	g.w.erasures = append(g.w.erasures, e)
+}
+
+// checkSummary returns an error if the gateway with this disk says that all is safe, although it has seen its site lose the disk with
+// the last copy of a lost record. Orphaned logs don't count until the site has adopted them: only their own gateway knows of them.
+func (o *oracle) checkSummary(disk string, d *status.Document, lost []record) error {
+	text := d.Summary.Text
+	claimsSafety := d.Summary.IsWell || strings.Contains(text, "Nothing is lost") || strings.Contains(text, "safe")
+	if !claimsSafety || d.Site == nil {
+		return nil
+	}
+	for _, e := range o.erasures {
+		if e.siteID != d.Site.ID || !slices.Contains(e.witnesses, disk) {
+			continue
+		}
+		for _, r := range lost {
+			locations := o.inventory[r]
+			if len(locations) == 0 || o.gone[r] == guarantees.UpstreamLostRecords {
+				continue
+			}
+			last := locations[len(locations)-1]
+			if last.disk == e.disk && !metadata.IsOfGateway(last.log.Stream) {
+				return fmt.Errorf("%s says %q, but %s %d was lost with disk %s of its site (%s, offset %d)",
+					d.Gateway.Name, text, r.Topic, r.Seq, e.disk, last.log, last.offset)
+			}
+		}
+	}
+	return nil
+}
+
+// lostRecords returns the acknowledged records that no upstream cluster has ever had.
+func lostRecords(ledger *rig.Ledger, arrived ...records) (lost []record) {
+	ledger.EachConfirmed(func(topic string, seq int64) {
+		r := record{topic, seq}
+		if !slices.ContainsFunc(arrived, func(at records) bool { return at.has(r) }) {
+			lost = append(lost, r)
+		}
+	})
+	return lost
+}
+
+// A summary that claims safety is a fault exactly if its gateway could know of a loss.
+func TestOracleChecksSummary(t *testing.T) {
+	o, r := newOracle(), record{"t", 1}
+	o.inventory[r] = []location{{disk: "b0", log: metadata.PartitionID{Stream: stream}}}
+	o.gone[r], o.erasures = guarantees.AllCopiesDestroyed, []erasure{{"b0", "x", []string{"a0"}}}
+	for _, c := range []struct {
+		disk, site, text string
+		isFault          bool
+	}{
+		{"a0", "x", "b is down. Nothing is lost.", true},
+		{"a0", "x", "Up to 1 message may be lost.", false},
+		{"a1", "x", "b is down. Nothing is lost.", false},
+		{"a0", "y", "b is down. Nothing is lost.", false},
+	} {
+		d := &status.Document{Summary: status.Summary{Text: c.text}, Site: &status.Site{ID: c.site}}
+		if err := o.checkSummary(c.disk, d, []record{r}); (err != nil) != c.isFault {
+			t.Errorf("%+v: got error %v", c, err)
+		}
+	}
+}

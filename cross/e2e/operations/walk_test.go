@@ -1,0 +1,111 @@
+package operations
+
+import (
+	"context"
+	"os"
+	"slices"
+	"strings"
+
+	"cistern/cross/internal/guarantees"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/metadata"
+)
+
+// stream is the stream of all records.
+const stream = metadata.DefaultStream
+
+// walk is a sequence of random operations, with its gateways, centre and devices.
+type walk struct {
+	programs  rig.Programs
+	dir       string
+	disks     bool // each gateway has its own file system, for power cuts; needs root
+	uplink    *rig.Uplink
+	connected bool // the uplink is not cut
+	centre    *rig.Centre
+	ledger    *rig.Ledger
+	gateways  []*gateway     // by ID
+	images    []string       // folders with images of cards
+	backup    string         // folder with the centre's backup, or ""
+	centres   int            // number of replaced centres
+	keys      map[string]int // number of key changes by site
+
+	oracle
+	seenAtCentre records // at the current centre, now or earlier
+	excused      map[guarantees.Exception]int
+
+	notes  []string // commands that were run because of warnings
+	status string   // what explains the faults at the end
+	log    []string // output of all processes that ended
+}
+
+func newWalk(p rig.Programs, dir string) *walk {
+	return &walk{programs: p, dir: dir, disks: os.Getenv("CISTERN_OPERATIONS_DISKS") != "", ledger: rig.NewLedger(), keys: map[string]int{},
+		oracle: newOracle(), seenAtCentre: records{}}
+}
+
+// begin starts the centre and gateway a.
+func (w *walk) begin(ctx context.Context) (err error) {
+	if w.uplink, err = rig.NewUplink(); err != nil {
+		return err
+	}
+	w.centre = w.newCentre()
+	if err := w.centre.Start(); err != nil {
+		return err
+	}
+	w.connect()
+	g, err := w.newGateway("a")
+	if err != nil {
+		return err
+	}
+	return g.start(ctx)
+}
+
+// close kills all processes.
+func (w *walk) close() {
+	for _, g := range w.gateways {
+		if g.isOn {
+			g.Kill()
+		}
+		g.device.stop()
+		if g.disk != nil {
+			g.disk.Close()
+		}
+	}
+	if w.uplink != nil {
+		w.uplink.Close()
+	}
+	if w.centre != nil {
+		w.centre.Kill()
+	}
+}
+
+func (w *walk) gateway(id string) *gateway {
+	i := slices.IndexFunc(w.gateways, func(g *gateway) bool { return g.id == id })
+	if i < 0 {
+		return nil
+	}
+	return w.gateways[i]
+}
+
+// allStatus returns the output of "cistern status" of all running gateways.
+func (w *walk) allStatus() string {
+	var all []string
+	for _, g := range w.gateways {
+		if g.isOn {
+			all = append(all, g.statusText())
+		}
+	}
+	return strings.Join(all, "\n\n")
+}
+
+// allOutput kills all gateways and returns the output of all processes.
+func (w *walk) allOutput() string {
+	for _, g := range w.gateways {
+		if g.isOn {
+			g.Kill()
+			g.isOn = false
+			g.keepLog()
+		}
+	}
+	return strings.Join(w.log, "\n\n")
+}

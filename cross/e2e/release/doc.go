@@ -1,0 +1,2 @@
+// Package release tests the version of the source tree, and the files that `make release` makes. See cross/packaging/release/README.md.
+package release

@@ -1,0 +1,152 @@
+//go:build e2e && verify
+
+package site
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/await"
+)
+
+// uncompressed is a stream that fills a disk quickly, and frees it as soon as its records are drained.
+const uncompressed = "[[stream]]\nname = \"mqtt\"\ncodec = \"none\"\nretention = \"1s\"\n"
+
+// startOnSmallDisk starts a gateway without a site on a disk of 96 MiB, and cuts its uplink.
+func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
+	t.Helper()
+	d, err := rig.NewDisk(96 << 20)
+	if err != nil {
+		t.Skip("no loop-mounted disk here: ", err)
+	}
+	t.Cleanup(d.Close)
+	toml = fmt.Sprintf("[storage]\nmax_bytes = %q\n%s", maxBytes, toml)
+	s := startSiteWith(t, 1, &Site{alone: true, sendsNoise: true, data: filepath.Join(d.Dir, "data"), toml: toml, internalTOML: "segment_bytes = '2MiB'"})
+	s.Uplink.Cut()
+	return s, d
+}
+
+// awaitRefusal waits until the gateway has confirmed nothing for 3 s, and checks that it reports a problem.
+func awaitRefusal(t *testing.T, s *Site) {
+	t.Helper()
+	last, since := s.Ledger.Tally().Confirmed, time.Now()
+	await.True(t, func() bool {
+		if n := s.Ledger.Tally().Confirmed; n != last {
+			last, since = n, time.Now()
+		}
+		return time.Since(since) > 3*time.Second
+	}, "the gateway to confirm no more messages")
+	d, err := s.Gateways[0].Status(t.Context())
+	must(t, err)
+	if status.Healthy(d.Health) {
+		t.Errorf("no message is confirmed, but the gateway reports that it is healthy: %+v", d.Health)
+	}
+}
+
+// When the store has reached storage.max_bytes, the gateway confirms no more messages and warns. It
+// continues when records are drained.
+func TestFullStoreLosesNothing(t *testing.T) {
+	s, _ := startOnSmallDisk(t, "32MiB", uncompressed)
+	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
+	awaitRefusal(t, s)
+	s.Uplink.Restore(s.Centre.Address())
+	awaitConfirmed(t, s, 1000)
+	checkCentre(t, s, f)
+}
+
+// Another program fills the file system. The gateway confirms no more messages, and continues when there
+// is space again.
+func TestFullFileSystemLosesNothing(t *testing.T) {
+	s, d := startOnSmallDisk(t, "64MiB", uncompressed)
+	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
+	awaitConfirmed(t, s, 1000)
+	foreign := filepath.Join(d.Dir, "foreign")
+	fillFileSystem(t, foreign)
+	awaitRefusal(t, s)
+
+	// The gateway must start even if it can't write anything.
+	s.Gateways[0].Kill()
+	startAll(t, s, s.Gateways...)
+	must(t, os.Remove(foreign))
+	s.Uplink.Restore(s.Centre.Address())
+	awaitConfirmed(t, s, 1000)
+	checkCentre(t, s, f)
+}
+
+// The disk of one gateway of three fails or fills up, and its process lives on. The others take over its partitions, although it
+// can't write its own resignation.
+func TestLeaderWithBadDiskIsReplaced(t *testing.T) {
+	for name, fail := range map[string]func(*testing.T, *rig.Disk){
+		"I/O errors":       func(t *testing.T, d *rig.Disk) { must(t, d.Abort()) },
+		"full file system": func(t *testing.T, d *rig.Disk) { fillFileSystem(t, filepath.Join(d.Dir, "foreign")) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			d, err := rig.NewDisk(96 << 20)
+			if err != nil {
+				t.Skip("no loop-mounted disk here: ", err)
+			}
+			t.Cleanup(d.Close)
+			s := startSiteWith(t, 3, &Site{toml: Stream(0, 0), sendsNoise: true, data: filepath.Join(d.Dir, "data"), rebalanceAfter: "10m",
+				internalTOML: "segment_bytes = '2MiB'"})
+			bad, others := s.Gateways[0], s.Gateways[1:]
+			must(t, others[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
+				return slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return p.Leader == bad.Gateway.Name })
+			}))
+			s.Uplink.Cut()
+			f := s.StartFleet(t.Context(), 256, 0, devicesStay, others...)
+			awaitConfirmed(t, s, 1000)
+			fail(t, d)
+			began := time.Now()
+			must(t, others[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
+				return !slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return slices.Contains(p.ISR, bad.Gateway.Name) })
+			}))
+			awaitConfirmed(t, s, 1000)
+			figure(t, "until all partitions are writable", time.Since(began), availableWithin)
+			s.Uplink.Restore(s.Centre.Address())
+			bad.Kill()
+			awaitAvailable(t, s, f, others)
+		})
+	}
+}
+
+// fillFileSystem writes a file until the file system is full.
+func fillFileSystem(t *testing.T, name string) {
+	t.Helper()
+	f, err := os.Create(name)
+	must(t, err)
+	defer f.Close()
+	for size := 1 << 20; size >= 512; size /= 2 {
+		block := make([]byte, size)
+		for err == nil {
+			_, err = f.Write(block)
+		}
+		if !errors.Is(err, syscall.ENOSPC) {
+			t.Fatal(err)
+		}
+		err = nil
+	}
+	must(t, f.Sync())
+}
+
+// The file system becomes read-only, as ext4 does after an I/O error. The gateway confirms no more
+// messages. After a repair and a restart it has all confirmed ones.
+func TestReadOnlyFileSystemLosesNothing(t *testing.T) {
+	s, d := startOnSmallDisk(t, "64MiB", "")
+	f := s.StartFleet(t.Context(), 4, time.Millisecond, devicesStay, s.Gateways...)
+	awaitConfirmed(t, s, 1000)
+	must(t, d.Abort())
+	awaitRefusal(t, s)
+	s.Gateways[0].Kill()
+	must(t, d.Reattach())
+	startAll(t, s, s.Gateways...)
+	awaitConfirmed(t, s, 1000)
+	checkCentre(t, s, f)
+}

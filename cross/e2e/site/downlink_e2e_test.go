@@ -1,0 +1,104 @@
+//go:build e2e && verify
+
+package site
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/bridge/downlink"
+	"cistern/cross/internal/rig/rigtest"
+	"cistern/gossip/base/await"
+)
+
+// awaitOrderReader waits until one of these gateways reads the orders, and returns it.
+func awaitOrderReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
+	t.Helper()
+	await.True(t, func() bool {
+		i := slices.IndexFunc(among, func(g *Gateway) bool {
+			d, err := g.quickStatus(t.Context())
+			return err == nil && d.Downlink.IsReading
+		})
+		if i >= 0 {
+			reader = among[i]
+		}
+		return i >= 0
+	}, "a gateway to read the orders")
+	return reader
+}
+
+// TestOrdersFromTheCentre: the reading gateway loses its uplink, is killed and hangs. The site loses its uplink, the device is
+// off, and the centre goes back to a backup. The device gets each order once and in order. (60 s)
+func TestOrdersFromTheCentre(t *testing.T) {
+	s := startSiteWith(t, 3, &Site{separateUplink: true, uplinkTOML: "timeout = '2s'\n", toml: Stream(3, 2) + rigtest.DownlinkTOML,
+		siteTOML: "[site.timing]\ndrain_after = '1s'\n", internalTOML: "drain_back_after = '3s'"})
+	ctx, desk := t.Context(), rigtest.NewDesk(t, s.Centre.Address())
+	sent := 0
+	send := func() (ids []string) {
+		for range 10 {
+			sent++
+			ids = append(ids, fmt.Sprint(sent))
+			desk.Send(rigtest.Order(fmt.Sprint(sent)))
+		}
+		return ids
+	}
+	connect := func(g *Gateway) *rigtest.Press { return rigtest.ConnectPress(t, g.Address, s.DeviceHost.dial) }
+	take := func(p *rigtest.Press, ids []string) {
+		t.Helper()
+		p.Expect(ids...)
+		desk.Expect(ids[len(ids)-1], downlink.Delivered)
+		p.Off()
+	}
+
+	for _, fault := range []struct {
+		name       string
+		begin, end func(g *Gateway) error
+	}{
+		{"uplink cut", func(g *Gateway) error { return s.Net.Cut(g.Host, s.UplinkHost) }, func(*Gateway) error { return s.Net.EndCuts() }},
+		{"kill -9", func(g *Gateway) error { g.Kill(); return nil }, func(g *Gateway) error { return g.Start(ctx) }},
+		{"SIGSTOP", (*Gateway).Pause, (*Gateway).Resume}, // it wakes with an answer of the centre, and a position that is old
+	} {
+		must(t, s.AwaitInSync(ctx))
+		reader := awaitOrderReader(t, s.Gateways...)
+		t.Logf("%s: %s", reader.Gateway.Name, fault.name)
+		press, ids := connect(s.Others(reader)[0]), send()
+		must(t, fault.begin(reader))
+		press.Expect(append(ids, send()...)...)
+		must(t, fault.end(reader))
+		take(press, send())
+	}
+
+	s.Uplink.Cut()
+	late := rigtest.Order("late", "mqtt.expiry=60")
+	late.Timestamp = time.Now().Add(-time.Hour)
+	desk.Send(late)
+	ids := send()
+	s.Uplink.Restore(s.Centre.Address())
+	desk.Expect("late", downlink.Expired)
+	desk.Expect(ids[9], downlink.Pending)
+	take(connect(s.Gateways[0]), ids)
+
+	folder, backup := filepath.Join(s.dir, "centre"), filepath.Join(s.dir, "backup")
+	restartCentre := func(meanwhile func()) {
+		s.Uplink.Cut()
+		s.Centre.Kill()
+		meanwhile()
+		must(t, s.Centre.Start())
+		desk = rigtest.NewDesk(t, s.Centre.Address())
+	}
+	restartCentre(func() { must(t, os.CopyFS(backup, os.DirFS(folder))) })
+	s.Uplink.Restore(s.Centre.Address())
+	take(connect(s.Gateways[1]), send())
+	restartCentre(func() { must(t, os.RemoveAll(folder)); must(t, os.Rename(backup, folder)) })
+	ids = append(send(), send()...) // the topic is longer than before
+	s.Uplink.Restore(s.Centre.Address())
+	take(connect(s.Gateways[2]), ids)
+	must(t, s.Gateways[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
+		return d.Downlink.Counts == downlink.Counts{Stored: int64(sent), Delivered: int64(sent), Expired: 1} && d.Downlink.LastGap != nil
+	}))
+}

@@ -1,0 +1,80 @@
+package site
+
+import (
+	"context"
+	"syscall"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/cross/internal/rig"
+)
+
+// Gateway is a gateway of a site, with its own network namespace.
+type Gateway struct {
+	*rig.Gateway
+	*Host
+	dir           string
+	isUnreachable bool     // paused by SIGSTOP, or cut off: AnyStatus skips it
+	ended         bool     // by the test
+	crashes       []string // output of the processes that ended by themselves
+}
+
+// Start runs the gateway's program and returns when it answers.
+func (g *Gateway) Start(ctx context.Context) error {
+	g.checkCrash()
+	g.ended = false
+	return g.Gateway.Start(ctx)
+}
+
+// Kill ends the gateway with SIGKILL.
+func (g *Gateway) Kill() {
+	g.checkCrash()
+	g.ended = true
+	g.Gateway.Kill()
+}
+
+// Terminate stops the gateway with SIGTERM.
+func (g *Gateway) Terminate() error {
+	g.checkCrash()
+	g.ended = true
+	return g.Gateway.Terminate()
+}
+
+// checkCrash saves the output of a process that ended by itself.
+func (g *Gateway) checkCrash() {
+	if g.Process() != nil && !g.Running() && !g.ended {
+		g.crashes = append(g.crashes, g.Process().Output())
+		g.ended = true
+	}
+}
+
+// Pause stops the process with SIGSTOP. The kernel still accepts connections and data
+// for it.
+func (g *Gateway) Pause() error {
+	g.isUnreachable = true
+	return syscall.Kill(g.Process().PID(), syscall.SIGSTOP)
+}
+
+// Resume continues a paused process.
+func (g *Gateway) Resume() error {
+	g.isUnreachable = false
+	return syscall.Kill(g.Process().PID(), syscall.SIGCONT)
+}
+
+// statusTimeout is for status requests. A paused gateway does not answer.
+const statusTimeout = 2 * time.Second
+
+// quickStatus is Status with statusTimeout.
+func (g *Gateway) quickStatus(ctx context.Context) (*status.Document, error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	return g.Status(ctx)
+}
+
+// Hosts returns the hosts of gateways.
+func Hosts(gateways ...*Gateway) (hosts []*Host) {
+	for _, g := range gateways {
+		hosts = append(hosts, g.Host)
+	}
+	return hosts
+}

@@ -1,0 +1,67 @@
+//go:build e2e
+
+package site
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/agent/status"
+	"cistern/gossip/base/await"
+)
+
+// TestOnlyReplicaIsLost: a partition has one replica, and its gateway is gone for good. After an unclean election another
+// gateway leads. It had a replica before, and drains these records. (20 s)
+func TestOnlyReplicaIsLost(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, 3, "")
+	a, lost := s.Gateways[0], s.Gateways[2]
+	run := func(args ...string) {
+		t.Helper()
+		if out, err := a.Run(args...); err != nil {
+			t.Fatalf("%v: %v\n%s", args, err, out)
+		}
+	}
+	awaitPartition := func(wanted func(p *status.Partition) bool) {
+		t.Helper()
+		must(t, a.AwaitStatus(await.Context(t), func(d *status.Document) bool {
+			return len(Partitions(d)) > 0 && wanted(&Partitions(d)[0])
+		}))
+	}
+	s.Uplink.Cut()
+	f := s.StartFleet(t.Context(), 3, interval, devicesStay, a)
+	awaitConfirmed(t, s, 100)
+	must(t, f.Stop())
+
+	run("site", "evacuate", a.Gateway.Name)
+	run("site", "evacuate", s.Gateways[1].Gateway.Name)
+	run("config", "set", "stream.mqtt.replicas=1", "--force") // the uplink is down
+	awaitPartition(func(p *status.Partition) bool { return slices.Equal(p.Replicas, []string{lost.Gateway.Name}) })
+	lost.Kill()
+	awaitPartition(func(p *status.Partition) bool { return p.Leader == "" })
+	run("partitions", "elect", "mqtt/0", "--unclean", "--yes")
+	run("site", "remove", lost.Gateway.Name, "--yes")
+	checkCentre(t, s, f)
+}
+
+// TestOrdersWithoutMajority: one gateway of three is left. Orders that change the site fail with the cure, instead of a timeout.
+func TestOrdersWithoutMajority(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, 3, "")
+	last := s.Gateways[0]
+	s.Gateways[1].Kill()
+	s.Gateways[2].Kill()
+	must(t, last.AwaitStatus(await.Context(t), func(d *status.Document) bool { return d.Site.NoMajority() != "" }))
+	for _, order := range []string{
+		"user add press-7 --generate", "config set log.level=warn", "drain pause", "site evacuate gateway-2",
+	} {
+		if _, err := last.Run(strings.Fields(order)...); err == nil || !strings.Contains(err.Error(), "the site has no raft leader, since it has no majority") {
+			t.Errorf("%s: got %v, want that the site has no majority", order, err)
+		}
+	}
+	must(t, last.AwaitStatus(await.Context(t), func(d *status.Document) bool { return len(d.Site.Alive()) == 1 }))
+	if _, err := last.Run("site", "remove", "gateway-2", "--yes"); err == nil || !strings.Contains(err.Error(), "stop this gateway, and run `cistern site remove gateway-2 gateway-3`") {
+		t.Errorf("site remove: got %v, want the steps of a recovery", err)
+	}
+}

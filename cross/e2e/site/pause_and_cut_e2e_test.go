@@ -1,0 +1,205 @@
+//go:build e2e && verify
+
+package site
+
+import (
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/gossip/base/await"
+)
+
+// The leader of most partitions is paused with SIGSTOP and then continues. It answers the requests
+// in its socket buffers with an old leader epoch. No record is lost. (20 s)
+func TestPausedLeaderLosesNothing(t *testing.T) {
+	s := startSite(t, 3, Stream(3, 2))
+	pauses := []time.Duration{200 * time.Millisecond, time.Second, 10 * time.Second}
+	if long {
+		pauses = append(pauses, time.Minute)
+	}
+	ctx := t.Context()
+	f := s.StartFleet(ctx, 12, 5*time.Millisecond, devicesMove, s.Gateways...)
+	for _, pause := range pauses {
+		awaitConfirmed(t, s, 200)
+		g := leader(t, s)
+		before := elections(t, s)
+		f.ResetWaits()
+		s.Ledger.ResetWait()
+		must(t, g.Pause())
+		time.Sleep(pause)
+		if pause > 5*time.Second { // longer than failure detection
+			d, err := s.AnyStatus(ctx)
+			must(t, err)
+			if n := partitionsLedBy(d, g); len(n) > 0 {
+				t.Errorf("paused for %s, and still leads partitions %v, want none", pause, n)
+			}
+		}
+		must(t, g.Resume())
+		awaitConfirmed(t, s, 100)
+		must(t, s.AwaitInSync(ctx))
+		t.Logf("paused for %s: %d elections, no confirmation for %s, waits of devices: %s", pause, elections(t, s)-before, rounded(s.Ledger.LongestWait()), quantiles(f.Waits()))
+	}
+	finishAndCheck(t, s, f)
+}
+
+// Cuts in one direction, and a cut between two gateways that both reach the
+// third. During a cut there are at most 2 elections of a partition. (60 s)
+func TestPartialCutsCauseFewElections(t *testing.T) {
+	// rebalance_after is long, because a rebalance would be one more election.
+	s := startSiteWith(t, 3, &Site{toml: Stream(3, 2), rebalanceAfter: "10m"})
+	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
+	ctx := t.Context()
+	for _, cut := range []struct {
+		name string
+		make func() error
+	}{
+		{"a to b", func() error { return s.Net.CutOneWay(a.Host, b.Host) }},
+		{"b to a", func() error { return s.Net.CutOneWay(b.Host, a.Host) }},
+		{"a to all", func() error {
+			for _, h := range []*Host{b.Host, c.Host, s.DeviceHost} {
+				if err := s.Net.CutOneWay(a.Host, h); err != nil {
+					return err
+				}
+			}
+			return nil
+		}},
+		{"between a and b", func() error { return s.Net.Cut(a.Host, b.Host) }},
+	} {
+		f := s.StartFleet(ctx, 12, interval, devicesMove, s.Gateways...)
+		awaitConfirmed(t, s, 200)
+		must(t, s.AwaitInSync(ctx))
+		was, frames := epochs(t, s), dropped(t, s)
+		f.ResetWaits()
+		s.Ledger.ResetWait()
+		must(t, cut.make())
+		time.Sleep(time.Duration(normalOrLong(10, 60)) * time.Second) // time for needless elections
+		awaitConfirmed(t, s, 100)
+		now := epochsOf(t, b)
+		for p, epoch := range epochsOf(t, c) {
+			now[p] = max(now[p], epoch)
+		}
+		electionsMax := int32(0)
+		for p, epoch := range now {
+			electionsMax = max(electionsMax, epoch-was[p])
+		}
+		frames = dropped(t, s) - frames
+		t.Logf("%s: %d frames dropped, at most %d elections of one partition, no confirmation for %s, waits of devices: %s", cut.name, frames, electionsMax, rounded(s.Ledger.LongestWait()), quantiles(f.Waits()))
+		if frames == 0 {
+			t.Errorf("%s: no frame was dropped, want some", cut.name)
+		}
+		if electionsMax > 2 {
+			t.Errorf("%s: got %d elections of one partition during the cut, want 2 or fewer", cut.name, electionsMax)
+		}
+		endFaults(t, s)
+		must(t, f.Stop())
+	}
+	finishAndCheck(t, s)
+}
+
+// epochsOf returns the leader epochs in the status of one gateway.
+func epochsOf(t *testing.T, g *Gateway) map[int32]int32 {
+	t.Helper()
+	d, err := g.quickStatus(t.Context())
+	must(t, err)
+	all := map[int32]int32{}
+	for _, p := range Partitions(d) {
+		all[p.Partition] = p.LeaderEpoch
+	}
+	return all
+}
+
+// Five gateways are split into three and two, with devices on both sides. The two
+// have min_insync replicas, but no quorum, so they must not confirm anything. (40 s)
+func TestMinorityConfirmsNothing(t *testing.T) {
+	s := startSite(t, 5, Stream(5, 2))
+	major, minor := s.Gateways[:3], s.Gateways[3:]
+	ctx := t.Context()
+	inMajor := s.StartFleet(ctx, 9, interval, devicesStay, major...)
+	inMinor := s.StartFleet(ctx, 6, interval, devicesStay, minor...)
+	awaitConfirmed(t, s, 300)
+	was := elections(t, s)
+	for _, g := range minor {
+		must(t, s.Net.CutOff(g.Host, Hosts(major...)...))
+	}
+	span := time.Duration(normalOrLong(25, 600)) * time.Second
+	cut := time.Now()
+	time.Sleep(5 * time.Second) // time for failure detection
+	inMajor.ResetWaits()
+	time.Sleep(span - 5*time.Second)
+	t.Logf("after the first 5 s: waits of devices with the majority: %s; with the minority: %s", quantiles(inMajor.Waits()), quantiles(inMinor.Waits()))
+	figure(t, "split in three and two: longest wait of a device with the majority, after failure detection", rounded(inMajor.LongestWait(nil)), 5*time.Second)
+	if w := inMinor.LongestWait(nil); w < time.Since(cut)/2 {
+		t.Errorf("the minority confirmed messages: longest wait of its devices %s, want more than %s", w, time.Since(cut)/2)
+	}
+	if dropped(t, s) == 0 || elections(t, s) == was {
+		t.Error("no frame was dropped, or there was no election")
+	}
+	for _, g := range minor {
+		d, err := g.quickStatus(ctx)
+		must(t, err)
+		if !hasWarning(d, status.SiteNoQuorum) {
+			t.Errorf("%s is in the minority, but has no warning %s: %+v", g.Gateway.Name, status.SiteNoQuorum, d.Health)
+		}
+	}
+	finishAndCheck(t, s, inMajor, inMinor)
+}
+
+// Members change during a cut: gateway a is cut off, b restarts, d is removed from the site, and a
+// restarts. (20 s)
+func TestMembersChangeDuringCut(t *testing.T) {
+	s := startSite(t, 5, Stream(3, 2))
+	a, b, c, d := s.Gateways[0], s.Gateways[1], s.Gateways[2], s.Gateways[3]
+	ctx := t.Context()
+	f := s.StartFleet(ctx, 10, interval, devicesMove, a, b, c, s.Gateways[4])
+	awaitConfirmed(t, s, 300)
+	was := elections(t, s)
+	first, err := d.quickStatus(ctx)
+	must(t, err)
+	isNewMember := func(of *status.Document) bool { // registered with another ID than before
+		m := of.Site.Self()
+		return m != nil && m.Incarnation > 0 && m.ID != first.Site.Self().ID
+	}
+	d.Kill()
+	must(t, s.Net.CutOff(a.Host, Hosts(s.Others(a)...)...))
+	b.Kill()
+	must(t, b.Start(ctx))
+	var out string
+	for try := 0; ; try++ { // refused until the others have detected that d is down
+		if out, err = c.Run("site", "remove", d.Gateway.Name, "--yes"); err == nil || try > 200 {
+			break
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+	if err != nil {
+		t.Fatalf("site remove: %v\n%s", err, out)
+	}
+	a.Kill()
+	must(t, a.Start(ctx))
+	awaitConfirmed(t, s, 100)
+	if dropped(t, s) == 0 {
+		t.Error("no frame was dropped, want some")
+	}
+	// Ask c, which is with the majority.
+	must(t, c.AwaitStatus(await.Context(t), func(of *status.Document) bool { return electionsIn(of) > was }))
+	// d restarts with its old raft log, and learns that it was removed. But if another gateway that was
+	// down still has d in its raft configuration, d registers as a new member.
+	must(t, s.Net.EndCuts())
+	must(t, d.Start(ctx))
+	removed := false
+	must(t, d.AwaitStatus(await.Context(t), func(of *status.Document) bool {
+		removed = of.Site.Quorum.Removed
+		return removed || isNewMember(of)
+	}))
+	t.Logf("d has learned that it was removed: %v", removed)
+	if removed { // after "site remove" it can join again, and keeps its records
+		must(t, d.Terminate())
+		out, err = d.Run("site", "remove", "--yes")
+		if err != nil {
+			t.Fatalf("site remove: %v\n%s", err, out)
+		}
+		must(t, d.Start(ctx))
+		must(t, d.AwaitStatus(await.Context(t), isNewMember))
+	}
+	finishAndCheck(t, s, f)
+}

@@ -1,0 +1,128 @@
+//go:build e2e && verify
+
+package site
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	"cistern/cross/internal/guarantees"
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/await"
+)
+
+// Both followers are cut off, so the ISR is smaller than min_insync. The leader
+// confirms nothing, and its high watermark does not move. Then it is killed. Others lead,
+// and it truncates its unconfirmed records. (15 s)
+func TestLeaderAloneConfirmsNothing(t *testing.T) {
+	s := startSite(t, 3, Stream(3, 2))
+	ctx := t.Context()
+	alone := s.Gateways[0]
+	f := s.StartFleet(ctx, 6, interval, devicesStay, alone)
+	awaitConfirmed(t, s, 300)
+	before := elections(t, s)
+	must(t, s.Net.CutOff(alone.Host, Hosts(s.Others(alone)...)...))
+	time.Sleep(3 * time.Second) // longer than replica_lag_max, so the ISR shrinks
+	was, err := alone.quickStatus(ctx)
+	must(t, err)
+	confirmed := s.Ledger.Tally().Confirmed
+	time.Sleep(2 * time.Second)
+	now, err := alone.quickStatus(ctx)
+	must(t, err)
+	if n := s.Ledger.Tally().Confirmed - confirmed; n > 0 {
+		t.Errorf("%d messages were confirmed with 1 replica in sync and min_insync 2, want 0", n)
+	}
+	partitionsBefore := Partitions(was)
+	unconfirmed := int64(0)
+	for i, p := range Partitions(now) {
+		if p.HighWatermark != partitionsBefore[i].HighWatermark {
+			t.Errorf("partition %d: the high watermark moved from %d to %d", p.Partition, partitionsBefore[i].HighWatermark, p.HighWatermark)
+		}
+		unconfirmed += p.EndOffset - p.HighWatermark
+	}
+	alone.Kill()
+	must(t, s.Net.EndCuts())
+	must(t, alone.Start(ctx))
+	awaitConfirmed(t, s, 100)
+	n := elections(t, s) - before
+	t.Logf("%d records above the high watermark, %d more in memory; %d elections", unconfirmed, now.Site.Parked.Held, n)
+	if n == 0 || dropped(t, s) == 0 || unconfirmed+now.Site.Parked.Held == 0 {
+		t.Errorf("got %d elections, %d dropped frames and %d unconfirmed records, want some of each", n, dropped(t, s), unconfirmed+now.Site.Parked.Held)
+	}
+	finishAndCheck(t, s, f)
+}
+
+// The last in-sync replica of a partition is gone. The partition has no leader,
+// and there is a warning. An operator elects another replica with an unclean election. The
+// command prints the lost records, and the election is counted. When the lost gateway comes back, it drains them. (30 s)
+func TestUncleanElectionReportsLostRecords(t *testing.T) {
+	s := startSite(t, 4, Stream(3, 1))
+	ctx := t.Context()
+	// The fourth gateway has no replica of this partition. It is needed for the quorum.
+	d, err := s.AnyStatus(ctx)
+	must(t, err)
+	p := Partitions(d)[0]
+	last := s.byName(p.Replicas[0])
+	others := []*Gateway{s.byName(p.Replicas[1]), s.byName(p.Replicas[2])}
+	s.Uplink.Cut()
+	f := s.StartFleet(ctx, 12, interval, devicesStay, last)
+	awaitConfirmed(t, s, 300)
+	others[0].Kill()
+	awaitPartitions(t, s, func(q *status.Partition) bool {
+		return q.Partition != p.Partition || !slices.Contains(q.ISR, others[0].Gateway.Name)
+	})
+	others[1].Kill()
+	// Two of four gateways are no quorum: without a third one the ISR can't shrink.
+	must(t, others[0].Start(ctx))
+	must(t, s.Net.CutOff(others[0].Host, last.Host))
+	awaitPartitions(t, s, func(q *status.Partition) bool {
+		return q.Partition != p.Partition || len(q.ISR) == 1 && q.ISR[0] == last.Gateway.Name
+	})
+	awaitConfirmed(t, s, 300)   // with one replica
+	time.Sleep(3 * time.Second) // until its checkpoint has some of them: segstore/replica/DESIGN.md 12
+	must(t, f.Stop())
+	last.Kill()
+	lastBeforeElection := map[string]int64{}
+	s.Ledger.EachConfirmed(func(topic string, seq int64) { lastBeforeElection[topic] = seq })
+	must(t, s.Net.EndCuts())
+	must(t, others[1].Start(ctx))
+	must(t, others[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
+		return len(Partitions(d)) > 0 && Partitions(d)[p.Partition].Leader == "" &&
+			slices.ContainsFunc(d.Health, func(a status.ActiveWarning) bool { return a.Code == status.PartitionLeaderless })
+	}))
+	if out, err := others[0].Run("partitions", "elect", partitionName(p.Partition)); err == nil {
+		t.Errorf("elected without --unclean, want an error:\n%s", out)
+	}
+	out, err := others[0].Run("partitions", "elect", partitionName(p.Partition), "--unclean", "--yes")
+	must(t, err)
+	t.Logf("%s", out)
+	if !strings.Contains(out, "Given up") || !strings.Contains(out, "offset") {
+		t.Errorf("the output of an unclean election does not name the lost records:\n%s", out)
+	}
+	led := awaitPartitions(t, s, func(q *status.Partition) bool { return q.Partition != p.Partition || q.Leader != "" })
+	if n := Partitions(led)[p.Partition].Unclean; n != 1 {
+		t.Errorf("got %d unclean elections, want 1", n)
+	}
+
+	s.Uplink.Restore(s.Centre.Address())
+	f = s.StartFleet(ctx, 12, interval, devicesStay, others[0])
+	awaitConfirmed(t, s, 300) // some have the offsets of records that were given up
+	must(t, f.Stop())
+	must(t, last.Start(ctx))
+	await.True(t, func() bool {
+		v, err := s.Centre.Compare(ctx, s.Ledger, stream)
+		must(t, err)
+		return v.Lost == 0
+	}, "the records that only the lost gateway had to reach the centre")
+	v, err := s.Centre.Compare(ctx, s.Ledger, stream)
+	must(t, err)
+	for _, f := range v.Faults {
+		isOrphan := f.Seq <= lastBeforeElection[f.Topic] && f.After > lastBeforeElection[f.Topic]
+		if f.Kind != rig.Disordered || !isOrphan {
+			t.Fatalf("got the fault %+v, want none but %s, for records from before the election", f, guarantees.OrphanedOrder)
+		}
+	}
+}

@@ -1,0 +1,328 @@
+//go:build e2e && verify
+
+package site
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	central "cistern/cross/internal/fakekafka"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/segment"
+)
+
+// damageInterval is for damageBatches: every 7th batch is damaged.
+const damageInterval = 7
+
+// startWithUplinkCut starts a site with two replicas of each partition and cuts the uplink. Its
+// segments are small, so that most records are in closed segments. Leaders drain their
+// partitions themselves, even if their uplink is down for long.
+func startWithUplinkCut(t *testing.T, n int) *Site {
+	s := startSiteWith(t, n, &Site{
+		toml: Stream(2, 1), internalTOML: "segment_bytes = '2MiB'",
+		siteTOML: "[site.timing]\ndrain_after = \"1h\"\n",
+	})
+	s.Uplink.Cut()
+	return s
+}
+
+// damageBatches flips a bit in every nth batch on a gateway's flash. Some of these batches are in
+// closed segments. It returns the size of all batches in bytes.
+func damageBatches(t *testing.T, g *Gateway, every int) (size int64) {
+	t.Helper()
+	n, err := segstore.Inspect(g.Data)
+	must(t, err)
+	var batches, damaged, closed int
+	for _, seg := range n.Segments() {
+		if seg.State == "spare" || seg.State == "freed" {
+			continue
+		}
+		before := damaged
+		f, err := os.OpenFile(filepath.Join(g.Data, "segments", seg.File), os.O_RDWR, 0)
+		must(t, err)
+		err = n.Walk(seg.Slot, func(c segment.Commit) error {
+			for _, frame := range c.Frames {
+				if frame.Type != segment.FrameBatch || c.Frames[0].Type == segment.FrameSnapshot {
+					continue // a journal does not open without its snapshot
+				}
+				size += int64(len(frame.Payload))
+				batches++
+				if batches%every != 0 {
+					continue
+				}
+				at := frame.Pos + segment.FrameHeaderLen + int64(len(frame.Payload)) - 3
+				b := []byte{frame.Payload[len(frame.Payload)-3] ^ 4}
+				if _, err := f.WriteAt(b, at); err != nil {
+					return err
+				}
+				damaged++
+			}
+			return nil
+		}, func(*segment.Damage) {})
+		must(t, err)
+		must(t, f.Close())
+		if seg.State == "sealed" && damaged > before {
+			closed++
+		}
+	}
+	t.Logf("damaged %d of %d batches of %s, some of them in %d closed segments", damaged, batches, g.Gateway.Name, closed)
+	if damaged < 20 || closed == 0 {
+		t.Fatal("want 20 or more damaged batches, and one or more in closed segments")
+	}
+	return size
+}
+
+// mended returns the number of records that a gateway has mended. It fails the test if the
+// gateway has given up any records.
+func mended(t *testing.T, g *Gateway) int64 {
+	t.Helper()
+	d, err := g.quickStatus(t.Context())
+	must(t, err)
+	for _, p := range Partitions(d) {
+		if p.Missed > 0 || p.Dropped > 0 || p.Quarantined > 0 {
+			t.Errorf("%s gave up records of partition %d: %+v", g.Gateway.Name, p.Partition, p)
+		}
+	}
+	return d.Site.Mended
+}
+
+// finishAndCheckExcept checks that all confirmed records are at the centre, once and in order, and
+// that the replicas on flash are correct, except those of the damaged gateway.
+func finishAndCheckExcept(t *testing.T, s *Site, damaged *Gateway) {
+	t.Helper()
+	must(t, s.AwaitInSync(t.Context())) // a gateway that mends may have left the ISR
+	insync := awaitIdle(t, s)
+	for id, names := range insync {
+		insync[id] = slices.DeleteFunc(slices.Clone(names), func(n string) bool { return n == damaged.Gateway.Name })
+		if len(insync[id]) == 0 {
+			t.Fatalf("%s: no replica is in sync except that of %s", id, damaged.Gateway.Name)
+		}
+	}
+	var journals []*Journal
+	for _, g := range s.Gateways {
+		if !g.Running() {
+			continue
+		}
+		must(t, g.Terminate())
+		if g == damaged {
+			continue
+		}
+		j, err := ReadJournal(g.Gateway.Name, g.Data)
+		must(t, err)
+		journals = append(journals, j)
+	}
+	f, err := Examine(journals, insync, s.Ledger)
+	must(t, err)
+	var arrived []Record
+	must(t, central.NewReader(s.Centre.Address()).Each(await.Context(t), metadata.DefaultStream, func(r central.Record) {
+		arrived = append(arrived, Record{r.Key, r.Value})
+	}))
+	must(t, f.AddCentre(arrived, s.Ledger))
+	t.Logf("%d messages confirmed, %d records at the centre", s.Ledger.Tally().Confirmed, len(arrived))
+	for _, p := range f.Problems() {
+		t.Error(p)
+	}
+}
+
+// publish publishes until n more messages are confirmed.
+func publish(t *testing.T, s *Site, n int64) {
+	t.Helper()
+	f := s.StartFleet(t.Context(), 12, 0, devicesMove, s.Gateways...)
+	awaitConfirmed(t, s, n)
+	must(t, f.Stop())
+	awaitReplicated(t, s)
+}
+
+// openBatches returns the number of batches in a gateway's open segments. A gateway reads
+// them when it starts.
+func openBatches(t *testing.T, g *Gateway) (batches int) {
+	t.Helper()
+	n, err := segstore.Inspect(g.Data)
+	must(t, err)
+	for _, seg := range n.Segments() {
+		if seg.State != "open" {
+			continue
+		}
+		must(t, n.Walk(seg.Slot, func(c segment.Commit) error {
+			for _, frame := range c.Frames {
+				if frame.Type == segment.FrameBatch && c.Frames[0].Type != segment.FrameSnapshot {
+					batches++
+				}
+			}
+			return nil
+		}, func(*segment.Damage) {}))
+	}
+	return batches
+}
+
+// awaitState waits until wanted returns true for a gateway's status. state describes it in the failure message.
+func awaitState(t *testing.T, g *Gateway, state string, wanted func(d *status.Document) bool) {
+	t.Helper()
+	var last status.Document
+	if !await.Until(func() bool {
+		d, err := g.quickStatus(t.Context())
+		if err == nil {
+			last = *d
+		}
+		return err == nil && wanted(d)
+	}) {
+		t.Fatalf("%s: want %s; health %+v, site %+v", g.Gateway.Name, state, last.Health, last.Site)
+	}
+}
+
+// Records on the flash of a leader are damaged while the uplink is cut. When the
+// leader drains, it fetches them from the other replica. (10 s)
+func TestLeaderMendsRecords(t *testing.T) {
+	s := startWithUplinkCut(t, 2)
+	publish(t, s, 30_000)
+	g := leader(t, s)
+	damageBatches(t, g, damageInterval)
+	s.Uplink.Restore(s.Centre.Address())
+	awaitDrained(t, s)
+	n := mended(t, g)
+	t.Logf("%d records were mended at %s", n, g.Gateway.Name)
+	if n == 0 {
+		t.Error("got no mended records, want some")
+	}
+	awaitState(t, g, "a warning about mended records", func(d *status.Document) bool { return hasWarning(d, status.RecordsMended) })
+	finishAndCheckExcept(t, s, g)
+}
+
+// A block of a leader's packed file rots while the uplink is cut. When the leader drains, it fetches these records from
+// the other replica. (15 s)
+func TestLeaderRepairsPackedRecords(t *testing.T) {
+	s := startSiteWith(t, 2, &Site{
+		toml: strings.Replace(Stream(2, 1), "512MiB", "16MiB", 1), internalTOML: "segment_bytes = '2MiB'",
+		siteTOML: "[site.timing]\ndrain_after = \"1h\"\n",
+	})
+	s.Uplink.Cut()
+	g := leader(t, s)
+	f := s.StartFleet(t.Context(), 6, 0, devicesMove, s.Gateways...)
+	awaitState(t, g, "repacked segments", func(d *status.Document) bool { return d.Storage.RepackedSegments >= 4 })
+	must(t, f.Stop())
+	awaitReplicated(t, s)
+	n, err := segstore.Inspect(g.Data)
+	must(t, err)
+	for _, p := range n.Packs() {
+		file, err := os.OpenFile(filepath.Join(g.Data, "segments", p.File), os.O_WRONLY, 0)
+		if errors.Is(err, os.ErrNotExist) {
+			continue // it was merged meanwhile
+		}
+		must(t, err)
+		_, err = file.WriteAt([]byte("rot"), p.Bytes/2)
+		must(t, errors.Join(err, file.Close()))
+	}
+	s.Uplink.Restore(s.Centre.Address())
+	awaitDrained(t, s)
+	if mended(t, g) == 0 {
+		t.Error("got no repaired records, want some")
+	}
+	finishAndCheckExcept(t, s, g)
+}
+
+func hasWarning(d *status.Document, code status.Code) bool {
+	return slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == code })
+}
+
+// Records on the flash of a gateway are damaged while it is down. It reads its open segments when it
+// starts, and mends the damaged records in them before it is in sync. It mends the others when it
+// drains. (15 s)
+func TestRestartMendsRecords(t *testing.T) {
+	s := startWithUplinkCut(t, 2)
+	publish(t, s, 30_000)
+	g := leader(t, s)
+	for openBatches(t, g) < 3*damageInterval { // too few if a segment has just been closed
+		publish(t, s, 500)
+	}
+	g.Kill()
+	damageBatches(t, g, damageInterval)
+	must(t, g.Start(t.Context()))
+	for _, source := range []*Gateway{g, s.Others(g)[0]} { // one may not know yet that g left the ISR
+		awaitState(t, source, "all replicas in sync", func(d *status.Document) bool {
+			return (source != g || d.Site.Mended > 0) && !slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return p.UnderReplicated })
+		})
+	}
+	n := mended(t, g)
+	t.Logf("%d records were mended when %s was in sync again", n, g.Gateway.Name)
+	s.Uplink.Restore(s.Centre.Address())
+	awaitDrained(t, s)
+	t.Logf("%d records were mended when all was drained", mended(t, g))
+	finishAndCheckExcept(t, s, g)
+}
+
+// Records on the flash of a leader are damaged while the gateway with the other replica is down. The
+// leader waits for that gateway, with a warning, and gives up no record. (30 s)
+func TestMendingWaitsForReplica(t *testing.T) {
+	s := startWithUplinkCut(t, 3)
+	publish(t, s, 30_000)
+	g := leader(t, s)
+	d, err := g.quickStatus(t.Context())
+	must(t, err)
+	other := otherReplica(d, s, g)
+	other.Kill()
+	damageBatches(t, g, damageInterval)
+	s.Uplink.Restore(s.Centre.Address())
+	awaitState(t, g, "waiting for "+other.Gateway.Name, func(d *status.Document) bool {
+		hasWrong := slices.ContainsFunc(d.Site.Mending, func(m status.Mending) bool {
+			return !slices.Equal(m.Awaits, []string{other.Gateway.Name}) || m.Reason == ""
+		})
+		return len(d.Site.Mending) > 0 && !hasWrong && hasWarning(d, status.MendingWaits)
+	})
+	mended(t, g) // checks that no record was given up
+	before := time.Now()
+	must(t, other.Start(t.Context()))
+	awaitDrained(t, s)
+	t.Logf("%d records mended; all drained %s after the restart of the other gateway", mended(t, g), time.Since(before).Round(time.Millisecond))
+	finishAndCheckExcept(t, s, g)
+}
+
+// Records on the flash of a leader are damaged while the uplink is cut, so the drain does not read
+// them. The scrub finds them, and mends each record once. (25 s)
+func TestScrubMendsRecords(t *testing.T) {
+	s := startSiteWith(t, 2, &Site{toml: Stream(2, 1), internalTOML: "segment_bytes = '2MiB'\nscrub_every = '3s'"})
+	s.Uplink.Cut()
+	publish(t, s, 30_000)
+	g := s.Gateways[0]
+	size := damageBatches(t, g, 10*damageInterval)
+	awaitScrub(t, g, 2*size)
+	n := mended(t, g)
+	t.Logf("%d records were mended at %s", n, g.Gateway.Name)
+	awaitScrub(t, g, 2*size)
+	if more := mended(t, g); n == 0 || more != n {
+		t.Errorf("%d records were mended by two scrubs, %d by four, want equal numbers above 0", n, more)
+	}
+	s.Uplink.Restore(s.Centre.Address())
+	finishAndCheckExcept(t, s, g)
+}
+
+// awaitScrub waits until a gateway has scrubbed this many bytes and has mended all records.
+func awaitScrub(t *testing.T, g *Gateway, bytes int64) {
+	t.Helper()
+	from := int64(-1)
+	awaitState(t, g, "all records mended after a scrub", func(d *status.Document) bool {
+		if from < 0 {
+			from = d.Site.Scrubbed
+		}
+		return d.Site.Scrubbed > from+bytes && len(d.Site.Mending) == 0
+	})
+}
+
+// otherReplica returns a gateway that has a replica of a partition that g leads.
+func otherReplica(d *status.Document, s *Site, g *Gateway) *Gateway {
+	for _, p := range Partitions(d) {
+		for _, other := range s.Others(g) {
+			if p.Leader == g.Gateway.Name && slices.Contains(p.Replicas, other.Gateway.Name) {
+				return other
+			}
+		}
+	}
+	return nil
+}

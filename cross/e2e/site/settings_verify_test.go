@@ -1,0 +1,189 @@
+//go:build e2e && verify
+
+package site
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/status"
+	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/await"
+)
+
+// settingsSite is a site of three gateways, with devices that publish to any of them.
+type settingsSite struct {
+	*Site
+	*testing.T
+}
+
+func (s *settingsSite) client(g *Gateway) *status.Client {
+	return status.NewClient(filepath.Join(g.dir, "s"))
+}
+
+// settings returns the site's settings, as a gateway sees them.
+func (s *settingsSite) settings(g *Gateway) *settings.Site {
+	site, err := status.GetSettings.Send(s.Context(), s.client(g))
+	if err != nil {
+		return &settings.Site{}
+	}
+	return site
+}
+
+// awaitRevision waits until a gateway has a confirmed revision in effect, and no trial.
+func (s *settingsSite) awaitRevision(revision int64, gateways ...*Gateway) {
+	s.Helper()
+	for _, g := range gateways {
+		await.True(s, func() bool {
+			d, err := g.Status(s.Context())
+			return err == nil && d.Settings != nil && d.Settings.Revision == revision && !d.Settings.Trial
+		}, "%s to have revision %d", g.Gateway.Name, revision)
+	}
+}
+
+// awaitReport waits until a gateway has reported a phase of a revision.
+func (s *settingsSite) awaitReport(g *Gateway, revision int64, phase settings.Phase) {
+	s.Helper()
+	await.True(s, func() bool {
+		r := s.settings(s.Gateways[0]).Reports[g.Gateway.Name]
+		return r.Revision == revision && r.Phase == phase
+	}, "%s to be %s with revision %d", g.Gateway.Name, phase, revision)
+}
+
+// TestSettings changes the settings of a site while devices publish. Good settings reach all gateways, also one that was off.
+// Others are taken back, also after a power cut, and if the operator is gone. No message is lost. (2 min)
+func TestSettings(t *testing.T) {
+	s := &settingsSite{startSite(t, 3, ""), t}
+	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
+	f := s.StartFleet(t.Context(), 6, interval, devicesMove, a, b, c)
+	awaitConfirmed(t, s.Site, 100)
+
+	out, err := a.Run("config", "set", "uplink.bytes_per_second=1MiB", "stream.mqtt.min_insync=2")
+	if err != nil || !strings.Contains(out, "revision 1 is in effect on 3 gateways") {
+		t.Fatalf("set: %v\n%s", err, out)
+	}
+	if _, err = c.Run("config", "set", "stream.mqtt.lane=alarm"); err == nil || !strings.Contains(err.Error(), "can't move to") {
+		t.Errorf("another lane: got %v, want an error", err)
+	}
+	s.awaitRevision(1, a, b, c)
+	must(t, a.AwaitStatus(await.Context(t), func(d *status.Document) bool {
+		return len(Partitions(d)) > 0 && Partitions(d)[0].MinInsync == 2 && len(d.Site.ConfigDiffs) == 0
+	}))
+	awaitConfirmed(t, s.Site, 100)
+
+	// No gateway but the first starts with a listener that can't be opened.
+	lockout := filepath.Join(t.TempDir(), "lockout.toml")
+	must(t, os.WriteFile(lockout, []byte("[[mqtt.listener]]\naddress = '192.0.2.1:1883'\nanonymous = true"), 0o600))
+	if out, err = b.Run("config", "apply", lockout); err == nil || !strings.Contains(err.Error(), "gateway-1 does not use revision 2") {
+		t.Errorf("lockout: got %v, want the gateway that refuses the settings\n%s", err, out)
+	}
+	s.awaitRevision(1, a, b, c)
+	awaitConfirmed(t, s.Site, 100)
+
+	// The devices can't find their gateways at other addresses.
+	must(t, os.WriteFile(lockout, []byte("[[mqtt.listener]]\naddress = '127.0.0.1:0'\nanonymous = true"), 0o600))
+	if out, err = b.Run("config", "apply", lockout, "--within", "25s"); err == nil {
+		t.Errorf("all devices are locked out, and the settings were confirmed:\n%s", out)
+	}
+	s.awaitRevision(1, a, b, c)
+	s.awaitReport(a, 3, settings.Refused)
+	if reason := s.settings(a).Reports[a.Gateway.Name].Reason; !strings.Contains(reason, "no device has connected to port") {
+		t.Errorf("the settings were taken back, and the reason is %q", reason)
+	}
+	awaitConfirmed(t, s.Site, 100)
+
+	// The operator is gone, and the power of a gateway is cut during its trial.
+	now := s.settings(a)
+	proposed := settings.Document{Site: now.ID, Revision: now.NextRevision(), Trial: 40 * time.Second, Text: "log.format = 'json'"}
+	must(t, status.ProposeSettings.Send(t.Context(), s.client(a), status.Proposal{Document: proposed}))
+	s.awaitReport(a, 4, settings.Running)
+	s.awaitReport(b, 4, settings.Running)
+	b.Kill()
+	must(t, b.Start(await.Context(t)))
+	s.awaitRevision(1, b)
+	s.awaitReport(b, 4, settings.Refused)
+	s.awaitReport(a, 4, settings.Refused)
+	s.awaitRevision(1, a, b, c)
+
+	// A gateway that is off gets the settings when it returns.
+	must(t, c.Terminate())
+	if out, err = b.Run("config", "set", "log.level=warn"); err != nil || !strings.Contains(out, "revision 5 is in effect on 2 gateways") {
+		t.Errorf("set without gateway-3: %v\n%s", err, out)
+	}
+	must(t, c.Start(await.Context(t)))
+	s.awaitRevision(5, a, b, c)
+
+	awaitConfirmed(t, s.Site, 100)
+	must(t, f.Stop())
+	must(t, s.AwaitInSync(await.Context(t)))
+	checkCentre(t, s.Site, f)
+}
+
+// TestSettingsThroughCentre: a site of three ends each trial by itself. A change that cuts the uplink is taken back. A change
+// that works is kept, also with another that joins its trial. No message is lost. (1 min)
+func TestSettingsThroughCentre(t *testing.T) {
+	key, err := operator.Generate("anna")
+	must(t, err)
+	keyFile := filepath.Join(t.TempDir(), "operator.key")
+	must(t, key.Save(keyFile))
+	s := &settingsSite{startSiteWith(t, 3, &Site{siteTOML: fmt.Sprintf("operators = [%q]", key.Public()),
+		toml: Stream(3, 1) + "[downlink]\ntopic = 'cistern.orders.{site}'\n"}), t}
+	a := s.Gateways[0]
+	// With min_insync = 1, the records of a device that moves could overtake its parked ones: see parked-order in docs/guarantees.md.
+	f := s.StartFleet(t.Context(), 6, interval, devicesStay, s.Gateways...)
+	awaitConfirmed(t, s.Site, 100)
+	await.True(t, func() bool {
+		return slices.ContainsFunc(s.Gateways, func(g *Gateway) bool {
+			d, err := g.Status(t.Context())
+			return err == nil && d.Downlink.IsReading
+		})
+	}, "the site to create its topic")
+	set := func(args ...string) (revision int64) {
+		t.Helper()
+		line := slices.Concat(a.CommandPrefix, []string{programs.Cistern, "config", "set", "--through-centre", "--wait", "0",
+			"--config", filepath.Join(a.dir, "cistern.toml"), "--operator-key", keyFile}, args) // in a gateway's network, to reach the centre
+		out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
+		if _, scanErr := fmt.Sscanf(string(out), "revision %d", &revision); err != nil || scanErr != nil {
+			t.Fatalf("%v: %v\n%s", args, err, out)
+		}
+		return revision
+	}
+	awaitOutcome := func(revision int64, state string) (o *settings.Outcome) {
+		t.Helper()
+		await.True(t, func() bool {
+			o = s.settings(a).Outcome()
+			return o != nil && o.Revision == revision && o.State != settings.OnTrial
+		}, "the end of the trial")
+		if o.State != state {
+			t.Fatalf("got %+v, want %s", o, state)
+		}
+		return o
+	}
+	first := set("uplink.bytes_per_second=1MiB")
+	awaitOutcome(first, settings.Kept)
+	s.awaitRevision(first, s.Gateways...)
+
+	o := awaitOutcome(set("uplink.kafka.brokers=[127.0.0.1:1]", "--within", "30s"), settings.TakenBack)
+	if !strings.Contains(o.Reason, "the upstream is reached by 0 gateways") {
+		t.Errorf("the reason is %q", o.Reason)
+	}
+	s.awaitRevision(first, s.Gateways...)
+
+	set("uplink.bytes_per_second=2MiB")
+	last := set("stream.mqtt.min_insync=2") // it joins the trial
+	awaitOutcome(last, settings.Kept)
+	s.awaitRevision(last, s.Gateways...)
+	if text := s.settings(a).Confirmed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {
+		t.Errorf("the site has the settings\n%s", text)
+	}
+	must(t, f.Stop())
+	must(t, s.AwaitInSync(await.Context(t)))
+	checkCentre(t, s.Site, f)
+}

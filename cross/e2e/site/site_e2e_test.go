@@ -1,0 +1,371 @@
+//go:build e2e
+
+package site
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"cistern/agent/status"
+	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/rig/rigtest"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+)
+
+// stream is the stream of all messages.
+const stream = metadata.DefaultStream
+
+var programs rig.Programs
+
+func TestMain(m *testing.M) {
+	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
+		programs, err = rig.BuildPrograms(ctx, dir)
+		return err
+	}, nil)
+}
+
+var long = os.Getenv("CISTERN_SITE_LONG") != ""
+
+// normalOrLong returns the second number if CISTERN_SITE_LONG is set.
+func normalOrLong(normal, ifLong int) int {
+	if long {
+		return ifLong
+	}
+	return normal
+}
+
+// interval between two messages of a device.
+const interval = 20 * time.Millisecond
+
+// startSite starts a site of n gateways for one test.
+func startSite(t *testing.T, n int, toml string) *Site {
+	t.Helper()
+	return startSiteWith(t, n, &Site{toml: toml})
+}
+
+// startSiteWith starts a site with the options in s.
+func startSiteWith(t *testing.T, n int, s *Site) *Site {
+	t.Helper()
+	if err := checkRequirements(); err != nil {
+		t.Skip(err)
+	}
+	s, err := start(t.Context(), programs, n, s)
+	must(t, err)
+	closeAtEnd(t, s)
+	return s
+}
+
+// closeAtEnd closes the site at the end of the test. If the test failed, it logs the
+// gateways' output.
+func closeAtEnd(t *testing.T, s *Site) {
+	t.Cleanup(func() {
+		checkCrashes(t, s)
+		for _, g := range s.Gateways {
+			if g.Process() != nil && (t.Failed() || os.Getenv("CISTERN_SITE_LOGS") != "") {
+				t.Logf("output of %s:\n%s", g.Gateway.Name, g.Process().Output())
+			}
+		}
+		s.Close()
+	})
+}
+
+// checkCrashes fails the test if a gateway's process ended by itself.
+func checkCrashes(t *testing.T, s *Site) {
+	t.Helper()
+	for _, g := range s.Gateways {
+		g.checkCrash()
+		for _, output := range g.crashes {
+			t.Errorf("%s ended by itself; its output:\n%s", g.Gateway.Name, output)
+		}
+		g.crashes = nil
+	}
+}
+
+var must = rigtest.Must
+
+// awaitConfirmed waits until n more messages are confirmed.
+func awaitConfirmed(t *testing.T, s *Site, n int64) {
+	t.Helper()
+	must(t, s.Ledger.AwaitConfirmed(await.Context(t), n))
+}
+
+// finishAndCheck ends all faults, waits until all records are drained, stops the site, and checks
+// the records on flash and at the centre.
+func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
+	t.Helper()
+	endFaults(t, s)
+	for _, f := range fleets {
+		must(t, f.Stop())
+	}
+	insync := awaitIdle(t, s)
+	var journals []*Journal
+	for _, g := range s.Gateways {
+		if !g.Running() {
+			continue
+		}
+		if err := g.Terminate(); err != nil {
+			t.Error(err)
+		}
+		j, err := ReadJournal(g.Gateway.Name, g.Data)
+		must(t, err)
+		journals = append(journals, j)
+	}
+	f, err := Examine(journals, insync, s.Ledger)
+	must(t, err)
+	var arrived []Record
+	must(t, central.NewReader(s.Centre.Address()).Each(await.Context(t), metadata.DefaultStream, func(r central.Record) {
+		arrived = append(arrived, Record{r.Key, r.Value})
+	}))
+	must(t, f.AddCentre(arrived, s.Ledger))
+	n := s.Ledger.Tally()
+	t.Logf("%d messages confirmed, %d not; %d records in each replica, %d at the centre; %d truncations, %d overtaken",
+		n.Confirmed, n.Abandoned, f.Records, len(arrived), f.Truncated, f.Overtaken)
+	for _, p := range f.Problems() {
+		t.Error(p)
+	}
+	return f
+}
+
+// checkCentre is finishAndCheck without the journals: for a gateway that is alone, or a stream that is not made by Stream.
+// It waits until all records are drained, and compares the centre with the ledger.
+func checkCentre(t *testing.T, s *Site, f *Fleet) {
+	t.Helper()
+	must(t, f.Stop())
+	s.Uplink.Restore(s.Centre.Address())
+	must(t, s.Gateways[0].AwaitDrained(await.Context(t), nil))
+	r, err := s.Centre.Compare(await.Context(t), s.Ledger, stream)
+	if err != nil || !r.Good() {
+		t.Errorf("got %+v, %v; want each confirmed record at the centre once and in order", r, err)
+	}
+}
+
+// awaitDrained waits until all records of the site are at the centre.
+func awaitDrained(t *testing.T, s *Site) {
+	t.Helper()
+	_, err := s.AwaitView(await.Context(t), 20*time.Millisecond, (*rig.View).Drained, nil)
+	must(t, err)
+}
+
+// awaitIdle waits until all records are replicated and drained, and returns the in-sync
+// replicas of each partition. It checks twice: a batch that was forwarded between two
+// status requests of the first check is found by the second.
+func awaitIdle(t *testing.T, s *Site) (insync map[metadata.PartitionID][]string) {
+	t.Helper()
+	for range 2 {
+		awaitDrained(t, s)
+		insync = awaitReplicated(t, s)
+	}
+	return insync
+}
+
+// endFaults ends all faults and waits until all replicas are in sync.
+func endFaults(t *testing.T, s *Site) {
+	t.Helper()
+	checkCrashes(t, s)
+	must(t, s.Net.EndCuts())
+	for _, g := range s.Gateways {
+		must(t, g.Plug())
+		switch {
+		case g.isUnreachable:
+			must(t, g.Resume())
+		case !g.Running():
+			must(t, g.Start(t.Context()))
+		}
+	}
+	s.Uplink.Restore(s.Centre.Address())
+	repaired := time.Now()
+	must(t, s.AwaitInSync(t.Context()))
+	t.Logf("all in sync %s after the last repair", time.Since(repaired).Round(time.Millisecond))
+}
+
+// awaitReplicated waits until all replicas are in sync and have the same log end offset. It
+// returns the in-sync replicas of each partition.
+func awaitReplicated(t *testing.T, s *Site) map[metadata.PartitionID][]string {
+	t.Helper()
+	last := "a running gateway did not answer"
+	var r replicaState
+	if !await.Until(func() bool {
+		r = replicaState{}
+		if !r.load(t.Context(), s) {
+			return false
+		}
+		last = fmt.Sprintf("log end offsets %v, in sync %v, partitions with replicas that are not in sync %v", r.ends, r.insync, r.incomplete)
+		return r.isReplicated()
+	}) {
+		t.Fatalf("the replicas do not become equal: %s", last)
+	}
+	return r.insync
+}
+
+// replicaState is the state of all partitions, from the status of all running gateways.
+type replicaState struct {
+	ends       map[int32][]int64 // log end offsets of the in-sync replicas
+	insync     map[metadata.PartitionID][]string
+	incomplete []int32 // partitions with a replica that is not in sync, by any gateway
+}
+
+// load returns false if a gateway does not answer.
+func (r *replicaState) load(ctx context.Context, s *Site) bool {
+	r.ends, r.insync = map[int32][]int64{}, map[metadata.PartitionID][]string{}
+	for _, g := range s.Gateways {
+		if !g.Running() {
+			continue
+		}
+		d, err := g.quickStatus(ctx)
+		if err != nil {
+			return false
+		}
+		for _, p := range Partitions(d) {
+			if p.Role == status.RoleLeader {
+				r.insync[metadata.PartitionID{Stream: metadata.DefaultStream, Partition: p.Partition}] = p.ISR
+			}
+			if slices.Contains(p.ISR, g.Gateway.Name) {
+				r.ends[p.Partition] = append(r.ends[p.Partition], p.EndOffset)
+			}
+			if len(p.ISR) != len(p.Replicas) {
+				r.incomplete = append(r.incomplete, p.Partition)
+			}
+		}
+	}
+	return true
+}
+
+func (r *replicaState) isReplicated() bool {
+	for _, ends := range r.ends {
+		if slices.Min(ends) != slices.Max(ends) {
+			return false
+		}
+	}
+	return len(r.insync) == partitions && len(r.incomplete) == 0
+}
+
+// elections returns the number of elections since the site was formed.
+func elections(t *testing.T, s *Site) int64 {
+	t.Helper()
+	n, err := s.Elections(await.Context(t))
+	must(t, err)
+	return n
+}
+
+// dropped returns the number of frames that were dropped by cuts.
+func dropped(t *testing.T, s *Site) int64 {
+	t.Helper()
+	n, err := s.Net.Dropped()
+	must(t, err)
+	return n
+}
+
+// newRand returns the same random numbers in each run.
+func newRand(n uint64) *rand.Rand { return rand.New(rand.NewPCG(20261122, n)) }
+
+// allPartitions returns the partitions from the status of a running gateway.
+func allPartitions(t *testing.T, s *Site) []status.Partition {
+	t.Helper()
+	var all []status.Partition
+	await.True(t, func() bool {
+		d, err := s.AnyStatus(t.Context())
+		if err == nil {
+			all = Partitions(d)
+		}
+		return len(all) == partitions
+	}, "a status with all partitions")
+	return all
+}
+
+// epochs returns the leader epoch of each partition.
+func epochs(t *testing.T, s *Site) map[int32]int32 {
+	t.Helper()
+	all := map[int32]int32{}
+	for _, p := range allPartitions(t, s) {
+		all[p.Partition] = p.LeaderEpoch
+	}
+	return all
+}
+
+// leader waits for a leader and returns the gateway that leads the most partitions.
+func leader(t *testing.T, s *Site) (g *Gateway) {
+	t.Helper()
+	await.True(t, func() bool {
+		var err error
+		g, err = s.Leader(t.Context())
+		return err == nil
+	}, "a leader")
+	return g
+}
+
+// ledBy returns the leader epochs of the partitions that a gateway leads.
+func ledBy(t *testing.T, s *Site, g *Gateway) map[int32]int32 {
+	t.Helper()
+	led := map[int32]int32{}
+	for _, p := range allPartitions(t, s) {
+		if p.Leader == g.Gateway.Name {
+			led[p.Partition] = p.LeaderEpoch
+		}
+	}
+	return led
+}
+
+// awaitEpochs waits until every partition in was has a newer leader epoch.
+func awaitEpochs(t *testing.T, s *Site, was map[int32]int32) {
+	t.Helper()
+	await.True(t, func() bool {
+		now := epochs(t, s)
+		for p, epoch := range was {
+			if now[p] <= epoch {
+				return false
+			}
+		}
+		return true
+	}, "leader epochs newer than %v", was)
+}
+
+// killAll kills gateways at the same time.
+func killAll(gateways ...*Gateway) {
+	done := make(chan struct{})
+	for _, g := range gateways {
+		go func() { g.Kill(); done <- struct{}{} }()
+	}
+	for range gateways {
+		<-done
+	}
+}
+
+func startAll(t *testing.T, s *Site, gateways ...*Gateway) {
+	t.Helper()
+	done := make(chan error)
+	for _, g := range gateways {
+		go func() { done <- g.Start(t.Context()) }()
+	}
+	for range gateways {
+		must(t, <-done)
+	}
+}
+
+// awaitPartitions waits until wanted returns true for all partitions in the status of a
+// running gateway.
+func awaitPartitions(t *testing.T, s *Site, wanted func(p *status.Partition) bool) (d *status.Document) {
+	t.Helper()
+	await.True(t, func() bool {
+		var err error
+		d, err = s.AnyStatus(t.Context())
+		return err == nil && len(Partitions(d)) > 0 &&
+			!slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return !wanted(&p) })
+	}, "all partitions in the expected state")
+	return d
+}
+
+func (s *Site) byName(name string) *Gateway {
+	for _, g := range s.Gateways {
+		if g.Gateway.Name == name {
+			return g
+		}
+	}
+	return nil
+}

@@ -1,0 +1,82 @@
+//go:build e2e
+
+package site
+
+import (
+	"testing"
+	"time"
+
+	"cistern/gossip/base/await"
+)
+
+// faults are the faults of a gateway while subscribers read.
+var faults = []struct {
+	name       string
+	begin, end func(t *testing.T, s *Site, g *Gateway)
+}{
+	{"kill -9", func(_ *testing.T, _ *Site, g *Gateway) { g.Kill() },
+		func(t *testing.T, _ *Site, g *Gateway) { must(t, g.Start(t.Context())) }},
+	{"silent cut", func(t *testing.T, s *Site, g *Gateway) {
+		must(t, s.Net.CutOff(g.Host, append(Hosts(s.Others(g)...), s.DeviceHost)...))
+	}, func(t *testing.T, s *Site, _ *Gateway) { must(t, s.Net.EndCuts()) }},
+	{"evacuated", func(t *testing.T, s *Site, g *Gateway) { evacuate(t, s, g) },
+		func(t *testing.T, s *Site, g *Gateway) { evacuate(t, s, g, "--undo") }},
+}
+
+func evacuate(t *testing.T, s *Site, g *Gateway, flags ...string) {
+	t.Helper()
+	if out, err := s.Others(g)[0].Run(append([]string{"site", "evacuate", g.Gateway.Name}, flags...)...); err != nil {
+		t.Fatalf("evacuate %s: %v\n%s", g.Gateway.Name, err, out)
+	}
+}
+
+// A subscriber receives every confirmed message of the site while the other gateways are
+// killed, cut off and evacuated in turn. A third of the partitions have no replica at its
+// gateway. (60 s)
+func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, 3, Stream(2, 1))
+	ctx := t.Context()
+	home := s.Gateways[0]
+	subscribers := []*Subscriber{s.Subscribe(ctx, "qos-1", 1, home), s.Subscribe(ctx, "qos-2", 2, home)}
+	// Devices stay at their gateway: messages to another one could overtake parked ones.
+	f := s.StartFleet(ctx, 12, interval, devicesStay, s.Gateways...)
+	for _, fault := range faults {
+		for _, g := range s.Others(home) {
+			t.Logf("%s: %s", g.Gateway.Name, fault.name)
+			must(t, s.AwaitInSync(ctx))
+			awaitConfirmed(t, s, 100)
+			fault.begin(t, s, g)
+			awaitConfirmed(t, s, 100)
+			time.Sleep(3 * time.Second) // time for failure detection and elections
+			fault.end(t, s, g)
+		}
+	}
+	checkReceived(t, s, f, subscribers...)
+	finishAndCheck(t, s, f)
+}
+
+// checkReceived stops the devices and checks that every subscriber receives all confirmed
+// messages.
+func checkReceived(t *testing.T, s *Site, f *Fleet, subscribers ...*Subscriber) {
+	t.Helper()
+	if !s.alone {
+		must(t, s.AwaitInSync(t.Context()))
+	}
+	must(t, f.Stop())
+	for _, x := range subscribers {
+		if !await.Until(func() bool { missing, _, _ := x.Missing(s.Ledger); return missing == 0 }) {
+			missing, example, _ := x.Missing(s.Ledger)
+			t.Errorf("%s misses %d of %d messages, for example %s", x.name, missing, s.Ledger.Tally().Confirmed, example)
+		}
+		_, _, repeated := x.Missing(s.Ledger)
+		x.Stop()
+		t.Logf("%s: %d messages, %d of them more than once; %d connections, %d new sessions", x.name, s.Ledger.Tally().Confirmed, repeated, x.connections, x.newSessions)
+		if x.newSessions > 1 {
+			t.Errorf("%s lost its session %d times, want 0", x.name, x.newSessions-1)
+		}
+		if x.qos == 2 && x.connections == 1 && repeated > 0 {
+			t.Errorf("%s received %d messages more than once, want 0", x.name, repeated)
+		}
+	}
+}

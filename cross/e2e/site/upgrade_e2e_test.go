@@ -1,0 +1,193 @@
+//go:build e2e && verify
+
+package site
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	mqtt "github.com/eclipse/paho.mqtt.golang"
+
+	"cistern/cross/internal/rig"
+	"cistern/gossip/base/await"
+)
+
+// beforeFirstRelease is the previous version while there is no tag: the last commit before 0.9.0. It has data
+// format 1, which cannot read packed files, so there is no way back to it.
+const beforeFirstRelease = "2ad84d37"
+
+// buildFormer compiles the newest release before HEAD, and returns the path of its program.
+func buildFormer(t *testing.T) (program string, isRelease bool) {
+	t.Helper()
+	run := func(name string, args ...string) string {
+		c := exec.CommandContext(t.Context(), name, args...)
+		c.Dir = "../../.."
+		out, err := c.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v\n%sThis test needs a git clone with its history and tags.", c, err, out)
+		}
+		return string(out)
+	}
+	tags := strings.Fields(run("git", "tag", "--list", "v*", "--merged", "HEAD", "--no-contains", "HEAD", "--sort=-version:refname"))
+	revision := append(tags, beforeFirstRelease)[0]
+	t.Log("the former version is", revision)
+	source, dir := t.TempDir(), t.TempDir()
+	archive := filepath.Join(dir, "source.tar")
+	run("git", "archive", "-o", archive, revision)
+	run("tar", "-xf", archive, "-C", source)
+	must(t, rig.Build(t.Context(), source, dir, "cistern/agent/cistern"))
+	return filepath.Join(dir, "cistern"), len(tags) > 0
+}
+
+// loginPort is the port of a listener that needs a user.
+const loginPort = "1884"
+
+const loginListener = "\n[[mqtt.listener]]\naddress = ':" + loginPort + "'\n"
+
+// Gateways go from the former release to this version and back, one after the other, while devices publish. Each version
+// drains the backlog of the other one, and keeps its sessions, retained messages and users. (40 s)
+func TestUpgradeAndBack(t *testing.T) {
+	if err := checkRequirements(); err != nil {
+		t.Skip(err)
+	}
+	program, isRelease := buildFormer(t)
+	former := rig.Programs{Cistern: program, Centre: programs.Centre}
+	t.Run("alone", func(t *testing.T) {
+		users := filepath.Join(t.TempDir(), "users")
+		must(t, os.WriteFile(users, nil, 0o600))
+		s, err := start(t.Context(), former, 1, &Site{isFormer: true, alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener})
+		must(t, err)
+		closeAtEnd(t, s)
+		checkCentre(t, s, upgradeAndBack(t, s, isRelease, users))
+	})
+	t.Run("site", func(t *testing.T) {
+		s, err := start(t.Context(), former, 3, &Site{isFormer: true, toml: Stream(3, 2) + loginListener})
+		must(t, err)
+		closeAtEnd(t, s)
+		finishAndCheck(t, s, upgradeAndBack(t, s, isRelease, ""))
+	})
+}
+
+// upgradeAndBack changes the version of all gateways, and returns the stopped devices. The uplink is down during the first change.
+// Only a release promises a way back, and that a site may mix it with the next version. Without one, all gateways change together.
+// With a passwordFile, users are added to that.
+func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) *Fleet {
+	ctx := t.Context()
+	subscriber := s.Subscribe(ctx, "subscriber", 1, s.Gateways...)
+	f := s.StartFleet(ctx, 6, interval, devicesMove, s.Gateways...)
+	kept := &keptState{retained: map[string]string{}, passwords: map[string]string{}, passwordFile: passwordFile}
+	awaitCentre(t, s)
+	versions, atOnce := []string{programs.Cistern}, len(s.Gateways)
+	if isRelease {
+		versions, atOnce = append(versions, s.programs.Cistern), 1
+	}
+	for _, program := range versions {
+		s.Uplink.Cut()
+		for group := range slices.Chunk(s.Gateways, atOnce) {
+			g := group[0]
+			kept.add(t, s, g)
+			awaitConfirmed(t, s, 200)
+			changeProgram(t, s, group, program)
+			awaitConfirmed(t, s, 200)
+			kept.add(t, s, g) // with this, each version also reads the changes of a neighbour with the other one
+			kept.check(t, s)
+			s.Uplink.Restore(s.Centre.Address())
+			awaitCentre(t, s)
+		}
+	}
+	checkReceived(t, s, f, subscriber)
+	return f
+}
+
+// awaitCentre waits until the centre has as many records as are confirmed now.
+func awaitCentre(t *testing.T, s *Site) {
+	t.Helper()
+	awaitConfirmed(t, s, 100)
+	confirmed := s.Ledger.Tally().Confirmed
+	await.True(t, func() bool {
+		n, err := s.Centre.Count(t.Context(), stream)
+		return err == nil && n >= confirmed
+	}, "%d records at the centre", confirmed)
+}
+
+// changeProgram restarts gateways with another program. For one gateway of several, it takes the steps of `cistern update`.
+func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
+	t.Helper()
+	isRolling := len(group) < len(s.Gateways)
+	if isRolling {
+		evacuate(t, s, group[0])
+	}
+	for _, g := range group {
+		must(t, g.Terminate())
+		g.SetProgram(program)
+		if out, err := g.Run("check", "--json"); err != nil {
+			t.Errorf("%s: %v\n%s", g.Gateway.Name, err, out)
+		}
+	}
+	startAll(t, s, group...)
+	if !s.alone {
+		must(t, s.AwaitInSync(t.Context()))
+	}
+	if isRolling {
+		evacuate(t, s, group[0], "--undo")
+	}
+}
+
+// keptState has the retained messages and users that all gateways must have.
+type keptState struct {
+	retained  map[string]string // by topic
+	passwords map[string]string // by user
+
+	passwordFile string // "" for the user store
+}
+
+// add adds a retained message and a user at a gateway.
+func (k *keptState) add(t *testing.T, s *Site, g *Gateway) {
+	t.Helper()
+	name := fmt.Sprint("kept-", len(k.retained))
+	topic := "plant/" + name // the subscriber has to get all messages in the ledger
+	seq := s.Ledger.Next(topic)
+	k.retained[topic] = fmt.Sprintf(`{"seq":%d,"by":%q}`, seq, g.Address)
+	s.Ledger.Published(topic, seq, []byte(k.retained[topic]))
+	c := s.connect(t, g, name)
+	awaitToken(t, c.Publish(topic, 1, true, k.retained[topic]))
+	c.Disconnect(0)
+	s.Ledger.Confirmed(topic, seq)
+
+	if k.passwordFile != "" {
+		out, err := exec.CommandContext(t.Context(), s.programs.Cistern, "user", "add", name, "--generate", "--file", k.passwordFile).Output()
+		must(t, err)
+		k.passwords[name] = strings.TrimSpace(string(out))
+		return
+	}
+	out, err := g.Run("user", "add", name, "--generate")
+	must(t, err)
+	k.passwords[name], _, _ = strings.Cut(out, "\n")
+}
+
+func (k *keptState) check(t *testing.T, s *Site) {
+	t.Helper()
+	for _, g := range s.Gateways {
+		s.expectRetained(t, g, "plant/+", k.retained)
+		for user, password := range k.passwords {
+			await.True(t, func() bool { return canLogIn(s, g, user, password) }, "%s to log in at %s", user, g.Gateway.Name)
+		}
+		if canLogIn(s, g, "kept-0", "wrong") {
+			t.Errorf("%s accepts a wrong password", g.Gateway.Name)
+		}
+	}
+}
+
+func canLogIn(s *Site, g *Gateway, user, password string) bool {
+	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + net.JoinHostPort(g.IP, loginPort)).SetClientID(user).
+		SetUsername(user).SetPassword(password).SetAutoReconnect(false).SetCustomOpenConnectionFn((&Subscriber{site: s}).dial))
+	defer c.Disconnect(0)
+	token := c.Connect()
+	return token.Wait() && token.Error() == nil
+}

@@ -1,0 +1,44 @@
+package main
+
+import (
+	"flag"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/chromedp/cdproto/page"
+
+	"cistern/cross/internal/rig/rigtest"
+)
+
+var imageDir = flag.String("images", "", "write screenshots into this `folder`")
+
+// TestImages makes the screenshots for the docs, from invented data.
+func TestImages(t *testing.T) {
+	if *imageDir == "" {
+		return
+	}
+	open(t, start(t, 3)).shootAt("page", "light", 1180, 1330)
+	open(t, start(t, 500)).shootAt("page-fleet", "light", 1180, 1100)
+}
+
+// shoot takes screenshots of the first screen at a desk and on a phone, light and dark, if they are wanted.
+func (b *tab) shoot(name string) {
+	if *imageDir == "" {
+		return
+	}
+	for _, scheme := range []string{"dark", "light"} {
+		b.shootAt("verdicts/"+name+"-phone-"+scheme, scheme, 390, 844)
+		b.shootAt("verdicts/"+name+"-desk-"+scheme, scheme, 1280, 800)
+	}
+}
+
+func (b *tab) shootAt(name, scheme string, width, height int64) {
+	b.show(scheme, width, height)
+	eval[int](b, `document.body.style.fontFamily = "Inter, system-ui", scrollTo(0, 0), 0`) // Debian's package fonts-inter
+	b.await(`document.querySelector(".plot canvas")?.clientWidth === document.querySelector(".plot").clientWidth`)
+	shot := call(b, page.CaptureScreenshot, page.CaptureScreenshotParams{Format: page.CaptureScreenshotFormatWebp, Quality: new(int64(80))})
+	path := filepath.Join(*imageDir, name+".webp")
+	rigtest.Must(b.t, os.MkdirAll(filepath.Dir(path), 0o755))
+	rigtest.Must(b.t, os.WriteFile(path, shot.Data, 0o644))
+}

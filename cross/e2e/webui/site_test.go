@@ -1,0 +1,157 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+	mqtt "github.com/eclipse/paho.mqtt.golang"
+
+	"cistern/bridge/auth/users"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/rig/rigtest"
+	"cistern/gossip/base/await"
+)
+
+// site is a real site of three gateways with seven devices, and the page of its first gateway.
+type site struct {
+	*rig.Site
+	*tab
+	sendsPictures atomic.Bool // all devices do, in place of readings
+}
+
+// siteConfig has a small card. An idle gateway notices a cut uplink only when it is asked to drain, so that happens early.
+const siteConfig = `
+[site.timing]
+drain_after = "1s"
+[mqtt]
+password_file = %q
+[storage]
+max_bytes = "16MiB"
+`
+
+func startSite(t *testing.T) *site {
+	programs, err := rig.BuildPrograms(t.Context(), t.TempDir())
+	rigtest.Must(t, err)
+	passwords := filepath.Join(t.TempDir(), "users")
+	hash, err := users.Hash("secret", true)
+	rigtest.Must(t, err)
+	rigtest.Must(t, users.Edit(passwords, func(f *users.File) error { return f.SetHash("valve-3", hash) }))
+	s := &site{}
+	s.Site, err = rig.StartMembers(t.Context(), programs, 3, fmt.Sprintf(siteConfig, passwords))
+	rigtest.Must(t, err)
+	t.Cleanup(s.Close)
+	for i := range 7 {
+		press, err := connect(t, s.Gateways[i%3], fmt.Sprint("press-", i+1), "")
+		rigtest.Must(t, err)
+		go s.publish(t.Context(), press, fmt.Sprintf("plant/line%d/temp", i+1))
+	}
+	s.tab = open(t, s.Gateway.Page)
+	return s
+}
+
+// TestSite uses the page of a real site through its faults. Each has one verdict, on the page and in `cistern status`, and one box.
+func TestSite(t *testing.T) {
+	s := startSite(t)
+	s.awaitText("#way", "7 devices")
+	s.expect("healthy", "All is well. All messages are safe.", "", "")
+
+	s.do(chromedp.SendKeys(chromedp.CSS("#tail input"), "plant/#"), chromedp.Click(chromedp.CSS("#tail button")))
+	s.awaitText("#tail ol", "plant/line3/temp <b>71.3</b>")
+	s.do(chromedp.Click(chromedp.CSS("#tail button"))) // pause
+	s.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
+	s.awaitText("#problems", "cistern drain resume")
+	s.awaitText("#partitions tbody", "paused")
+	s.do(chromedp.Click(chromedp.CSS("#drain [name=resume]")))
+
+	if _, err := connect(t, s.Gateways[1], "valve-3", "wrong"); err == nil {
+		t.Fatal("a wrong password was accepted")
+	}
+	s.awaitText("#problems .command", "cistern user add valve-3")
+	s.awaitText("#devices tbody tr", "refused")
+	s.expect("refused-device", "valve-3 is refused. Stored messages are safe.", "warning", "", "devices")
+	_, err := connect(t, s.Gateways[1], "valve-3", "secret")
+	rigtest.Must(t, err)
+	s.do(chromedp.SendKeys(chromedp.CSS("#devices input"), "valve"))
+	s.await(`/^valve-3\s+connected\s+gateway-2\s[^\n]*$/.test(document.querySelector("#devices tbody").innerText.trim())`)
+	s.do(chromedp.SendKeys(chromedp.CSS("#devices input"), strings.Repeat(kb.Backspace, len("valve"))))
+
+	s.Gateways[2].Kill()
+	t.Logf("figure: page: a killed gateway is shown: %s, goal 3s", s.awaitText("#gateways tbody", "down").Round(time.Millisecond))
+	s.awaitText("#problems", "Replicas are out of sync: ")
+	s.awaitText("#devices", "No answer from gateway-3")
+	s.expect("dead-gateway", "gateway-3 is down. Nothing is lost.", "warning", "gateway-3", "gateways")
+	rigtest.Must(t, s.Gateways[2].Start(t.Context()))
+	rigtest.Must(t, s.AwaitInSync(t.Context()))
+
+	s.Uplink.Cut()
+	s.expect("uplink-down", "The centre can't be reached. Nothing is lost.", "warning", "", "out", "centre")
+
+	s.sendsPictures.Store(true)
+	s.awaitText("#gateways tbody", "error")
+	s.await(`document.querySelector("h1").innerText.match(/^The card is full.*\. New messages are refused\.$/)`)
+	s.shoot("full-card")
+	s.check()
+
+	s.Gateway.Kill()
+	t.Logf("figure: page: its own gateway was killed: %s, goal 3s", s.awaitText("#unreachable", "gateway-1 does not answer, since ").Round(time.Millisecond))
+	s.await(`document.title.includes("The state is unknown.") && document.querySelector("[rel=icon]").href.endsWith("icon-error.svg")`)
+}
+
+// overview returns what the page shows at first sight, in lines.
+const overview = `[
+	document.querySelector("h1").innerText, document.title, document.querySelector("[rel=icon]").getAttribute("href"),
+	[...document.querySelectorAll("#problems > li")].map(e => e.dataset.severity),
+	[...document.querySelectorAll("#gateways .state:not([data-severity=''])")].map(e => e.closest("tr").firstElementChild.innerText),
+	[...document.querySelectorAll("#way > :not([data-severity=''])")].map(e => e.dataset.stage),
+].join("\n")`
+
+// expect waits for a verdict with its severity, and takes screenshots. No gateways and stages but the named ones may be marked.
+func (s *site) expect(name, verdict, severity, gateway string, stages ...string) {
+	s.t.Helper()
+	icon := "icon-" + severity + ".svg"
+	if severity == "" {
+		icon = "icon-well.svg"
+	}
+	s.await(fmt.Sprintf("%s === %q", overview, strings.Join([]string{verdict, verdict + " · default", icon, severity, gateway, strings.Join(stages, ",")}, "\n")))
+	s.shoot(name)
+	var out string
+	if !await.Until(func() bool { out, _ = s.Gateway.Run("status"); return strings.HasPrefix(out, verdict+"\n") }) {
+		s.t.Fatalf("`cistern status` lacks the verdict %q:\n%s", verdict, out)
+	}
+	if *imageDir != "" {
+		s.t.Log(out)
+	}
+}
+
+// publish lets a device send two messages a second.
+func (s *site) publish(ctx context.Context, device mqtt.Client, topic string) {
+	for tick := time.Tick(500 * time.Millisecond); ctx.Err() == nil; <-tick {
+		payload := []byte("<b>71.3</b>")
+		if s.sendsPictures.Load() {
+			payload = make([]byte, 200<<10)
+			rand.Read(payload)
+		}
+		device.Publish(topic, 1, false, payload)
+	}
+}
+
+// connect connects a device. With a password, it logs in under its client id.
+func connect(t *testing.T, g *rig.Gateway, client, password string) (mqtt.Client, error) {
+	options := mqtt.NewClientOptions().AddBroker("tcp://" + g.Address).SetClientID(client).SetProtocolVersion(4)
+	if password != "" {
+		options.SetUsername(client).SetPassword(password)
+	}
+	c := mqtt.NewClient(options)
+	t.Cleanup(func() { c.Disconnect(0) })
+	token := c.Connect()
+	token.Wait()
+	return c, token.Error()
+}

@@ -1,0 +1,137 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"os"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/chromedp/cdproto/cdp"
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/cdproto/log"
+	"github.com/chromedp/cdproto/network"
+	"github.com/chromedp/cdproto/runtime"
+	"github.com/chromedp/chromedp"
+
+	"cistern/gossip/base/await"
+)
+
+// tab is a page in a Chromium of its own.
+type tab struct {
+	t   *testing.T
+	ctx context.Context
+
+	mu       sync.Mutex
+	problems []string // errors and warnings of the page
+	hosts    []string // to which the page has sent requests
+	orders   int      // POST requests
+}
+
+// open opens a page in a new Chromium.
+func open(t *testing.T, address string) *tab { return openURL(t, "http://"+address) }
+
+func openURL(t *testing.T, url string) *tab {
+	t.Helper()
+	b := &tab{t: t}
+	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
+		chromedp.DisableGPU, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
+		chromedp.Flag("ignore-certificate-errors", true))
+	if os.Geteuid() == 0 {
+		options = append(options, chromedp.NoSandbox) // Chromium does not start as root without it
+	}
+	allocator, cancel := chromedp.NewExecAllocator(t.Context(), options...)
+	t.Cleanup(cancel)
+	b.ctx, cancel = chromedp.NewContext(allocator, chromedp.WithListener(b.record))
+	t.Cleanup(cancel)
+	b.do(chromedp.Evaluate[chromedp.Void]("0")) // starts Chromium
+	call(b, network.Enable, network.EnableParams{})
+	call(b, log.Enable, cdp.Empty{})
+	b.show("light", 1280, 900)
+	b.do(chromedp.Navigate(url))
+	b.await(`document.querySelector("#way").checkVisibility()`)
+	return b
+}
+
+func (b *tab) record(event any) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch e := event.(type) {
+	case *network.EventRequestWillBeSent:
+		if e.Request.Method == "POST" {
+			b.orders++
+		}
+		if u, err := url.Parse(e.Request.URL); err != nil || !slices.Contains(b.hosts, u.Host) {
+			b.hosts = append(b.hosts, u.Host)
+		}
+	case *log.EventEntryAdded:
+		b.problems = append(b.problems, fmt.Sprint(e.Entry.Level, ": ", e.Entry.Text, " ", e.Entry.URL))
+	case *runtime.EventExceptionThrown:
+		b.problems = append(b.problems, e.ExceptionDetails.Text+" "+e.ExceptionDetails.Exception.Description)
+	case *runtime.EventConsoleAPICalled:
+		b.problems = append(b.problems, "console."+string(e.Type))
+	}
+}
+
+// check ends the test if the page had an error or a warning, or sent a request to another server.
+func (b *tab) check() {
+	b.t.Helper()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.problems) > 0 || len(b.hosts) != 1 {
+		b.t.Fatalf("problems %q, requests to %q; want no problem, and one server", b.problems, b.hosts)
+	}
+}
+
+func (b *tab) do(steps ...chromedp.Action[chromedp.Void]) {
+	b.t.Helper()
+	if err := chromedp.Do(b.ctx, steps...); err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+// call sends a command of the DevTools protocol.
+func call[P, R any](b *tab, command cdp.Command[P, R], parameters P) R {
+	b.t.Helper()
+	result, err := chromedp.Call(b.ctx, command, parameters)
+	if err != nil {
+		b.t.Fatalf("%s: %v", command.Method, err)
+	}
+	return result
+}
+
+// show sets the color scheme and the size of the page.
+func (b *tab) show(scheme string, width, height int64) {
+	b.t.Helper()
+	call(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
+	b.do(chromedp.EmulateViewport(width, height))
+}
+
+// eval returns the value of a JavaScript expression.
+func eval[T any](b *tab, expression string) T {
+	b.t.Helper()
+	value, err := chromedp.Run(b.ctx, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
+	if err != nil {
+		b.t.Fatalf("%s: %v", expression, err)
+	}
+	return value
+}
+
+// await waits until a JavaScript expression is true, and returns the time that it took.
+func (b *tab) await(expression string) time.Duration {
+	b.t.Helper()
+	began := time.Now()
+	if !await.Until(func() bool { return eval[bool](b, "Boolean("+expression+")") }) {
+		b.t.Fatalf("after %s still waiting for %s; the page shows\n%s", await.Limit, expression, eval[string](b, "document.body.innerText"))
+	}
+	return time.Since(began)
+}
+
+// awaitText waits until the first element with this selector has a text.
+func (b *tab) awaitText(selector, text string) time.Duration {
+	b.t.Helper()
+	return b.await(fmt.Sprintf("document.querySelector(%q)?.innerText.includes(%q)", selector, text))
+}

@@ -1,0 +1,129 @@
+// Command broker runs an Apache Kafka broker on loopback until Ctrl-C. If there is a command behind the
+// flags, it runs this command with the broker's address in the environment variable CENTRAL, stops the
+// broker, and exits with the status of the command.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	kafka "cistern/cross/internal/apachekafka"
+)
+
+func main() {
+	dir := flag.String("dir", "build/kafka", "folder for jars, data and log")
+	listen := flag.String("listen", "127.0.0.1:9092", "host:port on loopback; port 0 means a free one")
+	fresh := flag.Bool("fresh", false, "use a new data folder, and remove it at the end")
+	fetch := flag.Bool("fetch", false, "only download the jars")
+	version := flag.String("version", kafka.Version, "version of Apache Kafka")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	var err error
+	if *fetch {
+		_, err = kafka.FetchVersion(ctx, *dir, *version, logf)
+	} else {
+		err = run(ctx, *dir, *version, *listen, *fresh, flag.Args())
+	}
+	var ended commandEnded
+	switch {
+	case errors.As(err, &ended):
+		os.Exit(int(ended))
+	case err != nil:
+		logf("%v", err)
+		os.Exit(1)
+	}
+}
+
+func logf(format string, args ...any) { fmt.Fprintf(os.Stderr, "kafka: "+format+"\n", args...) }
+
+func run(ctx context.Context, dir, version, listen string, fresh bool, command []string) error {
+	libs, err := kafka.FetchVersion(ctx, dir, version, logf)
+	if err != nil {
+		return err
+	}
+	o := kafka.Options{Dir: dir, Listen: listen}
+	if fresh {
+		o.Properties = kafka.LongSessions
+		if o.Dir, err = os.MkdirTemp(dir, "data-"); err != nil {
+			return err
+		}
+		defer os.RemoveAll(o.Dir)
+	}
+	inUse, err := lock(o.Dir)
+	if err != nil {
+		return err
+	}
+	defer inUse.Close()
+	begin := time.Now()
+	b, err := kafka.NewBroker(ctx, libs, o)
+	if err != nil {
+		return err
+	}
+	if err := b.Start(ctx); err != nil {
+		return err
+	}
+	logf("Apache Kafka runs on %s after %.1f s (%s, pid %d); data in %s, log in %s", b.Addr(),
+		time.Since(begin).Seconds(), version, b.PID(), b.Data(), filepath.Join(o.Dir, "broker.log"))
+	if len(command) == 0 {
+		fate := "kept"
+		if fresh {
+			fate = "deleted"
+		}
+		logf("Ctrl-C stops it; the data are then %s", fate)
+		err = wait(ctx, b)
+	} else {
+		err = runCommand(ctx, b, command)
+	}
+	return errors.Join(err, b.Stop())
+}
+
+// lock prevents a second broker from using the same data. It would damage them.
+func lock(dir string) (*os.File, error) {
+	f, err := os.Create(filepath.Join(dir, "in-use"))
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		f.Close()
+		return nil, fmt.Errorf("another broker uses the data in %s; for a broker with its own data: make kafka ARGS='-fresh -listen 127.0.0.1:9093'", dir)
+	}
+	return f, nil
+}
+
+// wait returns on Ctrl-C, or when the broker ends by itself.
+func wait(ctx context.Context, b *kafka.Broker) error {
+	select {
+	case <-ctx.Done():
+		logf("stopping")
+		return nil
+	case <-b.Exited():
+		return errors.New("the broker ended by itself: see its log")
+	}
+}
+
+// commandEnded is the exit status of the command. The command has printed its own error.
+type commandEnded int
+
+func (c commandEnded) Error() string { return fmt.Sprintf("exit status %d", int(c)) }
+
+// runCommand runs a command with the broker's address in CENTRAL.
+func runCommand(ctx context.Context, b *kafka.Broker, command []string) error {
+	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	cmd.Env = append(os.Environ(), "CENTRAL="+b.Addr())
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	err := cmd.Run()
+	if status := (*exec.ExitError)(nil); errors.As(err, &status) {
+		return commandEnded(status.ExitCode())
+	}
+	return err
+}

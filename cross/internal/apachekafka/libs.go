@@ -1,0 +1,148 @@
+package apachekafka
+
+import (
+	"context"
+	"crypto/sha256"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+//go:embed pom.xml
+var pom []byte
+
+// javaMin is the lowest version of Java that all tested versions of Kafka run on.
+const javaMin = 17
+
+// install is the command that installs Java and Maven.
+const install = "apt install openjdk-17-jre-headless maven"
+
+// copyDependencies is the Maven goal that downloads the jars in pom.xml.
+const copyDependencies = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+
+// Version is the default version of Apache Kafka.
+const Version = "3.9.1"
+
+// Libs has the jars of a broker.
+type Libs struct {
+	java    string // path of the java program
+	dir     string // folder with the jars
+	version string
+
+	JVM []string // options of Java; nil for those of a fast start
+}
+
+// Version returns the version of Kafka, such as "3.9.1".
+func (l *Libs) Version() string { return l.version }
+
+// FetchLibs is FetchVersion with Version.
+func FetchLibs(ctx context.Context, dir string, logf func(format string, args ...any)) (*Libs, error) {
+	return FetchVersion(ctx, dir, Version, logf)
+}
+
+// FetchVersion returns the jars of a version of Kafka. The first call downloads them with Maven into a
+// folder below dir, and calls logf before that.
+func FetchVersion(ctx context.Context, dir, version string, logf func(format string, args ...any)) (*Libs, error) {
+	java, err := findJava(ctx)
+	if err != nil {
+		return nil, err
+	}
+	dir, err = filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	l := &Libs{java: java, version: version, dir: filepath.Join(dir, fmt.Sprintf("libs-%s-%.4x", version, sha256.Sum256(pom)))}
+	if _, err := os.Stat(l.dir); !errors.Is(err, fs.ErrNotExist) {
+		return l, err
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return nil, err
+	}
+	return l, l.fetch(ctx, dir, logf)
+}
+
+// fetch downloads into a temporary folder and renames it, so that l.dir is always complete.
+func (l *Libs) fetch(ctx context.Context, dir string, logf func(string, ...any)) error {
+	mvn, err := exec.LookPath("mvn")
+	if err != nil {
+		return fmt.Errorf("mvn is not in PATH; it downloads Kafka: %s", install)
+	}
+	work, err := os.MkdirTemp(dir, "fetch-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(work)
+	if err := os.WriteFile(filepath.Join(work, "pom.xml"), pom, 0o644); err != nil {
+		return err
+	}
+	logf("downloading Apache Kafka %s with Maven into %s", l.version, l.dir)
+	// Without -U, Maven does not retry a failed download for a day.
+	cmd := exec.CommandContext(ctx, mvn, "-B", "-q", "-U", copyDependencies, "-DoutputDirectory=libs", "-Dkafka="+l.version)
+	cmd.Dir = work
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("mvn %s: %w\n%s", copyDependencies, err, out)
+	}
+	err = os.Rename(filepath.Join(work, "libs"), l.dir)
+	if errors.Is(err, fs.ErrExist) {
+		return nil // another process has downloaded the same jars
+	}
+	return err
+}
+
+// movedTools are the tools that Kafka 4.4 has in the package org.apache.kafka.tools.
+var movedTools = []string{"kafka.admin.AclCommand", "kafka.admin.ConfigCommand", "kafka.tools.DumpLogSegments"}
+
+// Tool returns a command that runs a class in the jars, like kafka.tools.DumpLogSegments. class is its name in Kafka 3.
+func (l *Libs) Tool(ctx context.Context, class string, args ...string) *exec.Cmd {
+	if l.version >= "4" && slices.Contains(movedTools, class) {
+		class = "org.apache.kafka.tools" + path.Ext(class)
+	}
+	return exec.CommandContext(ctx, l.java, l.line(class, args...)...)
+}
+
+// DefaultJVM has the options of Java in Kafka's own start script.
+var DefaultJVM = []string{"-Xms1G", "-Xmx1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
+	"-XX:+ExplicitGCInvokesConcurrent"}
+
+// line returns the arguments for java.
+func (l *Libs) line(class string, args ...string) []string {
+	options := l.JVM
+	if options == nil {
+		options = []string{"-Xms64m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"}
+	}
+	line := append(slices.Clone(options), "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dorg.slf4j.simpleLogger.showDateTime=true",
+		"-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS", "-cp", filepath.Join(l.dir, "*"), class)
+	return append(line, args...)
+}
+
+var javaVersion = regexp.MustCompile(`version "(\d+)`)
+
+func findJava(ctx context.Context) (string, error) {
+	const need = "the broker needs Java %d or newer: " + install + " (%s)"
+	java, err := exec.LookPath("java")
+	if err != nil {
+		return "", fmt.Errorf(need, javaMin, "java is not in PATH")
+	}
+	out, err := exec.CommandContext(ctx, java, "-version").CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf(need, javaMin, fmt.Sprintf("%s -version: %v", java, err))
+	}
+	first, _, _ := strings.Cut(string(out), "\n")
+	found := javaVersion.FindStringSubmatch(first)
+	if found == nil {
+		return "", fmt.Errorf(need, javaMin, fmt.Sprintf("%s has the unknown version %q", java, first))
+	}
+	if n, _ := strconv.Atoi(found[1]); n < javaMin {
+		return "", fmt.Errorf(need, javaMin, fmt.Sprintf("%s is %q", java, first))
+	}
+	return java, nil
+}

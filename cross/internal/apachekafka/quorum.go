@@ -1,0 +1,96 @@
+package apachekafka
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+
+	"cistern/cross/internal/rig"
+)
+
+// quorum has the controllers of a cluster (KRaft), or its ZooKeeper for Kafka 2.
+type quorum struct {
+	controllers []string   // addresses, in the order of the nodes
+	zookeeper   *zookeeper // nil for KRaft
+}
+
+func newQuorum(libs *Libs, dir string, brokers int) (*quorum, error) {
+	q := &quorum{}
+	for range brokers {
+		controller, err := loopback("")
+		if err != nil {
+			return nil, err
+		}
+		q.controllers = append(q.controllers, controller)
+	}
+	if strings.HasPrefix(libs.version, "2.") {
+		q.zookeeper = &zookeeper{libs: libs, dir: filepath.Join(dir, "zookeeper"), listen: q.controllers[0]}
+	}
+	return q, nil
+}
+
+// properties returns the settings by which a broker finds the others.
+func (q *quorum) properties(b *Broker) map[string]string {
+	if q.zookeeper != nil {
+		return map[string]string{
+			"broker.id":                       fmt.Sprint(b.node),
+			"zookeeper.connect":               q.zookeeper.listen,
+			"zookeeper.session.timeout.ms":    "1000",                                  // a killed broker can start again after this time
+			"zookeeper.connection.timeout.ms": fmt.Sprint(startTimeout.Milliseconds()), // ZooKeeper starts at the same time
+			"listeners":                       "PLAINTEXT://" + b.listen,
+		}
+	}
+	var voters []string
+	for i, controller := range q.controllers {
+		voters = append(voters, fmt.Sprintf("%d@%s", i+1, controller))
+	}
+	return map[string]string{
+		"process.roles":                  "broker,controller",
+		"node.id":                        fmt.Sprint(b.node),
+		"controller.quorum.voters":       strings.Join(voters, ","),
+		"controller.listener.names":      "CONTROLLER",
+		"listeners":                      "PLAINTEXT://" + b.listen + ",CONTROLLER://" + q.controllers[b.node-1],
+		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT",
+		"broker.session.timeout.ms":      "2000", // as for ZooKeeper
+		"broker.heartbeat.interval.ms":   "400",
+	}
+}
+
+// zookeeper is a ZooKeeper process. It runs until this program ends.
+type zookeeper struct {
+	libs        *Libs
+	dir, listen string
+
+	mu      sync.Mutex
+	process *rig.Process
+}
+
+// start starts ZooKeeper if it is not running. It does nothing if z is nil.
+func (z *zookeeper) start() error {
+	if z == nil {
+		return nil
+	}
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	if z.process != nil {
+		return nil
+	}
+	if err := os.MkdirAll(z.dir, 0o755); err != nil {
+		return err
+	}
+	host, port, err := net.SplitHostPort(z.listen)
+	if err != nil {
+		return err
+	}
+	// Sessions expire only at a tick. With the default of 3 s, a killed broker's session would keep its restart out.
+	config := fmt.Sprintf("tickTime=100\ndataDir=%s\nclientPortAddress=%s\nclientPort=%s\nadmin.enableServer=false\nminSessionTimeout=1000\nmaxSessionTimeout=3600000\n", z.dir, host, port)
+	file := filepath.Join(z.dir, "zookeeper.properties")
+	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
+		return err
+	}
+	z.process, err = rig.Start(nil, z.libs.java, z.libs.line("org.apache.zookeeper.server.ZooKeeperServerMain", file)...)
+	return err
+}

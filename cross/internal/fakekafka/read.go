@@ -1,0 +1,136 @@
+package fakekafka
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// Record is a record at the centre.
+type Record struct {
+	Topic     string // Kafka topic: the stream of the gateway
+	Partition int32
+	Offset    int64
+	Key       string // MQTT topic
+	Value     []byte
+
+	ProducerID int64
+}
+
+// Reader reads records from a broker. It ignores the address in the metadata, so that it still
+// works when the uplink is cut.
+type Reader struct{ address string }
+
+// NewReader returns a reader for the broker at this address.
+func NewReader(address string) *Reader { return &Reader{address} }
+
+// Count returns the number of records in a topic, or 0 if there is no such topic.
+func (r *Reader) Count(ctx context.Context, topic string) (int64, error) {
+	client, err := r.Client()
+	if err != nil {
+		return 0, err
+	}
+	defer client.Close()
+	ends, err := EndOffsets(ctx, client, topic)
+	var n int64
+	for _, end := range ends {
+		n += end
+	}
+	return n, err
+}
+
+// Each calls visit for every record that is in the topic now. Within a partition, records come in
+// the order of their offsets.
+func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) error {
+	client, err := r.Client()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	ends, err := EndOffsets(ctx, client, topic)
+	if err != nil {
+		return err
+	}
+
+	from := make(map[int32]kgo.Offset)
+	for partition, end := range ends {
+		if end > 0 {
+			from[partition] = kgo.NewOffset().At(0)
+		}
+	}
+	if len(from) == 0 {
+		return nil
+	}
+	client.AddConsumePartitions(map[string]map[int32]kgo.Offset{topic: from})
+	for len(from) > 0 {
+		fetches := client.PollFetches(ctx)
+		if err := fetches.Err(); err != nil {
+			return fmt.Errorf("central: reading %s: %w", topic, err)
+		}
+		fetches.EachRecord(func(k *kgo.Record) {
+			end := ends[k.Partition]
+			if k.Offset < end {
+				visit(Record{k.Topic, k.Partition, k.Offset, string(k.Key), k.Value, k.ProducerID})
+			}
+			if k.Offset >= end-1 {
+				delete(from, k.Partition)
+			}
+		})
+	}
+	return nil
+}
+
+// Delete deletes a topic. It is no error if there is no such topic.
+func (r *Reader) Delete(ctx context.Context, topic string) error {
+	client, err := r.Client()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	deleted, err := kadm.NewClient(client).DeleteTopics(ctx, topic)
+	if err == nil {
+		err = deleted.Error()
+	}
+	if err != nil && !errors.Is(err, kerr.UnknownTopicOrPartition) {
+		return fmt.Errorf("central: deleting %s: %w", topic, err)
+	}
+	return nil
+}
+
+// Client returns a new client for the broker. The caller closes it.
+func (r *Reader) Client(options ...kgo.Opt) (*kgo.Client, error) {
+	client, err := kgo.NewClient(append(options,
+		kgo.SeedBrokers(r.address),
+		kgo.FetchMaxBytes(16<<20),
+		kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
+			var d net.Dialer
+			return d.DialContext(ctx, network, r.address)
+		}),
+	)...)
+	if err != nil {
+		return nil, fmt.Errorf("central: %w", err)
+	}
+	return client, nil
+}
+
+// EndOffsets returns the end offset of each partition, or nil if there is no such topic.
+func EndOffsets(ctx context.Context, client *kgo.Client, topic string) (map[int32]int64, error) {
+	listed, err := kadm.NewClient(client).ListEndOffsets(ctx, topic)
+	if err == nil {
+		err = listed.Error()
+	}
+	if errors.Is(err, kerr.UnknownTopicOrPartition) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("central: end offsets of %s: %w", topic, err)
+	}
+	ends := make(map[int32]int64)
+	listed.Each(func(o kadm.ListedOffset) { ends[o.Partition] = o.Offset })
+	return ends, nil
+}

@@ -1,0 +1,54 @@
+package load
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"cistern/gossip/base/retry"
+)
+
+// idleAtOnce is the number of clients that connect at a time. It is Mosquitto's listen backlog.
+const idleAtOnce = 100
+
+// Idle connects clients, publishes a message from each, and waits for the time settle. After that they send only a
+// PINGREQ per keep alive interval. It calls atStartAndEnd at the beginning and at the end of duration.
+func Idle(ctx context.Context, address string, clients int, settle, duration time.Duration, atStartAndEnd func()) error {
+	connected, failed := connectAll(address, make([]Login, clients), idleAtOnce)
+	defer closeAll(connected)
+	if len(failed) > 0 {
+		return fmt.Errorf("%d of %d clients could not connect: %w", len(failed), clients, failed[0])
+	}
+	if err := retry.Sleep(ctx, settle); err != nil {
+		return err
+	}
+	from := time.Now()
+	atStartAndEnd()
+	for n := 0; time.Since(from) < duration; n++ {
+		due := from.Add(time.Duration(n) * keepAlive * time.Second / time.Duration(clients))
+		if err := retry.Sleep(ctx, time.Until(due)); err != nil {
+			return err
+		}
+		if err := connected[n%clients].ping(); err != nil {
+			return err
+		}
+	}
+	atStartAndEnd()
+	return nil
+}
+
+func (c *client) ping() error {
+	if _, err := c.conn.Write([]byte{pingreqPacket, 0}); err != nil {
+		return err
+	}
+	_ = c.conn.SetReadDeadline(time.Now().Add(c.timeout))
+	var answer [2]byte
+	if _, err := io.ReadFull(c.in, answer[:]); err != nil {
+		return err
+	}
+	if answer != [2]byte{pingrespPacket, 0} {
+		return fmt.Errorf("got % x in answer to PINGREQ", answer)
+	}
+	return nil
+}

@@ -1,0 +1,195 @@
+package load
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/gossip/base/retry"
+)
+
+// Load has the parameters of a run.
+type Load struct {
+	// Addresses has an address for each server. The clients are spread over them. A single client with one
+	// message in flight sends to each in turn, so that its rate does not depend on which server leads.
+	Addresses []string
+
+	Clients       int
+	InFlight      int     // highest number of messages without a PUBACK, per client
+	Size          int     // bytes of a payload
+	Rate          float64 // messages per second and client; if 0, the next message follows the PUBACK
+	Warmup        time.Duration
+	Duration      time.Duration // without the warm-up
+	AtStartAndEnd func()        // called at the beginning and at the end of Duration; may be nil
+
+	dial func(address string) (net.Conn, error) // if nil, TCP
+}
+
+// Result is the result of a run, without its warm-up.
+type Result struct {
+	Messages  int64
+	Elapsed   time.Duration
+	latencies []time.Duration // sorted
+	sixths    [6]int64        // messages in each sixth of the run
+}
+
+// Lasting returns the rate in the last sixth of the run, as a multiple of the rate in the first.
+func (r Result) Lasting() float64 { return float64(r.sixths[5]) / float64(max(1, r.sixths[0])) }
+
+// PerSecond returns the number of confirmed messages per second.
+func (r Result) PerSecond() float64 { return float64(r.Messages) / r.Elapsed.Seconds() }
+
+// Percentile returns the time to PUBACK that p percent of the messages did not exceed.
+func (r Result) Percentile(p int) time.Duration {
+	if len(r.latencies) == 0 {
+		return 0
+	}
+	return r.latencies[(len(r.latencies)-1)*p/100]
+}
+
+// payloads returns the number of different payloads of a client. It is lower with many clients,
+// because it takes long to make payloads.
+func (l Load) payloads() int { return max(1, min(512, 1<<16/max(1, l.Clients))) }
+
+// Run connects all clients, publishes, and returns the measured rate and latencies.
+func Run(ctx context.Context, l Load) (Result, error) {
+	connectionsEach := 1
+	if l.Clients == 1 && l.InFlight == 1 && l.Rate == 0 {
+		connectionsEach = len(l.Addresses)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var connections []*client
+	for i := range l.Clients * connectionsEach {
+		c, err := l.connect(i)
+		if err != nil {
+			return Result{}, err
+		}
+		context.AfterFunc(ctx, func() { c.conn.Close() })
+		connections = append(connections, c)
+	}
+
+	from := time.Now().Add(l.Warmup)
+	until := from.Add(l.Duration)
+	var (
+		running sync.WaitGroup
+		tallies = slices.Repeat([]tally{{from: from, until: until}}, l.Clients)
+		failed  = make([]error, l.Clients)
+	)
+	for i := range l.Clients {
+		running.Go(func() {
+			if l.Rate > 0 {
+				offset := time.Duration(float64(time.Second) / l.Rate * float64(i) / float64(l.Clients))
+				failed[i] = connections[i].publishAtRate(l.Rate, offset, &tallies[i])
+			} else {
+				failed[i] = publishAll(connections[i:i+connectionsEach], &tallies[i])
+			}
+		})
+	}
+	l.waitUntil(ctx, from)
+	l.waitUntil(ctx, until)
+	running.Wait()
+	return sum(tallies, l.Duration), cmp.Or(ctx.Err(), cmp.Or(failed...))
+}
+
+// tally counts the messages of a client that are confirmed between from and until.
+type tally struct {
+	from, until time.Time
+	latencies   []time.Duration
+	sixths      [6]int64
+}
+
+func (t *tally) add(confirmed time.Time, latency time.Duration) {
+	if confirmed.Before(t.from) || !confirmed.Before(t.until) {
+		return
+	}
+	t.latencies = append(t.latencies, latency)
+	t.sixths[6*confirmed.Sub(t.from)/t.until.Sub(t.from)]++
+}
+
+func sum(tallies []tally, elapsed time.Duration) Result {
+	r := Result{Elapsed: elapsed}
+	for _, t := range tallies {
+		r.latencies = append(r.latencies, t.latencies...)
+		for i, n := range t.sixths {
+			r.sixths[i] += n
+		}
+	}
+	slices.Sort(r.latencies)
+	r.Messages = int64(len(r.latencies))
+	return r
+}
+
+func (l Load) connect(n int) (*client, error) {
+	dial := l.dial
+	if dial == nil {
+		dial = func(address string) (net.Conn, error) { return net.DialTimeout("tcp", address, answerTimeout) }
+	}
+	conn, err := dial(l.address(n))
+	if err != nil {
+		return nil, err
+	}
+	id, topic := fmt.Sprintf("load-%d", n), fmt.Sprintf("plant/line%d/press%d", n%8, n)
+	return connect(conn, answerTimeout, id, topic, l.InFlight, Records(n, l.payloads(), l.Size))
+}
+
+func (l Load) address(client int) string { return l.Addresses[client%len(l.Addresses)] }
+
+// waitUntil waits for a time and calls AtStartAndEnd.
+func (l Load) waitUntil(ctx context.Context, t time.Time) {
+	_ = retry.Sleep(ctx, time.Until(t)) // Run returns the error of ctx
+	if l.AtStartAndEnd != nil {
+		l.AtStartAndEnd()
+	}
+}
+
+// publishAll publishes with a full window: each PUBACK is followed by the next PUBLISH. It uses the
+// connections in turn. If there are several, their window has to be 1.
+func publishAll(connections []*client, t *tally) error {
+	var ids []uint16
+	for id := 1; id < len(connections[0].sent); id++ {
+		ids = append(ids, uint16(id))
+	}
+	for n, now := 0, time.Now(); now.Before(t.until); n++ {
+		c := connections[n%len(connections)]
+		for _, id := range ids {
+			c.queue(id, now)
+		}
+		if err := c.flush(); err != nil {
+			return err
+		}
+		var err error
+		if ids, err = c.acks(ids[:0]); err != nil {
+			return err
+		}
+		now = time.Now()
+		for _, id := range ids {
+			t.add(now, c.latency(id, now))
+		}
+	}
+	return nil
+}
+
+// publishAtRate publishes with the given rate and one message in flight. If a PUBACK is late, the
+// next message is sent after it, but its latency counts from the time when it was due.
+func (c *client) publishAtRate(rate float64, offset time.Duration, t *tally) error {
+	interval := time.Duration(float64(time.Second) / rate)
+	now := time.Now()
+	for due := now.Add(offset); due.Before(t.until) && now.Before(t.until); due = due.Add(interval) {
+		time.Sleep(time.Until(due))
+		c.queue(1, due)
+		if err := c.flush(); err != nil {
+			return err
+		}
+		if _, err := c.acks(nil); err != nil {
+			return err
+		}
+		now = time.Now()
+		t.add(now, c.latency(1, now))
+	}
+	return nil
+}

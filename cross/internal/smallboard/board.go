@@ -1,0 +1,172 @@
+// Package smallboard simulates a small gateway board for the benchmarks: a quarter of one core, 128 MiB of
+// memory, and an SD card that syncs in 4 ms. It needs Linux and root. Begin with [New].
+package smallboard
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"cistern/cross/internal/rig"
+)
+
+const (
+	boardBytes = 128 << 20 // of memory, with the page cache
+
+	// The board runs for a quarter of each period. A short period is closer to a slow core than
+	// Linux's default of 100 ms, in which the server would stand still for 75 ms.
+	boardPeriod = 10 * time.Millisecond
+	// boardShares is far above the default of 1,024, so that other programs on this machine don't delay the board's quarter.
+	boardShares = 100_000
+)
+
+// Board is a simulated small board. While it exists, this process runs on the other cores.
+type Board struct {
+	Dir           string   // on the board's SD card
+	CommandPrefix []string // runs the command that follows it on the board
+
+	disk     *rig.Disk
+	syncTime time.Duration // measured on the card
+	undo     []func()
+}
+
+// New returns a board, or an error that names what is missing. It needs root, cgroup v1 or systemd, FUSE, loop
+// devices, mkfs.ext4 and taskset. The program's main function must handle [CardArgument].
+func New() (*Board, error) {
+	if os.Geteuid() != 0 {
+		return nil, errors.New("the board needs root, for its control groups and its card")
+	}
+	b := &Board{}
+	for _, step := range []func() error{b.pinToCore, b.limit, b.mountCard} {
+		if err := step(); err != nil {
+			b.Close()
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// String describes the board in a sentence.
+func (b *Board) String() string {
+	return fmt.Sprintf("One core for %s of every %s, %d MiB of memory with the page cache, and ext4 on a card that syncs in %.2f ms (measured).",
+		boardPeriod/4, boardPeriod, boardBytes>>20, b.syncTime.Seconds()*1000)
+}
+
+// Counters returns the statistics of the SD card's block device, which include the file system's own writes.
+func (b *Board) Counters() (rig.Counters, error) { return b.disk.Counters() }
+
+// Close removes the board. Its processes must have ended.
+func (b *Board) Close() {
+	for _, undo := range slices.Backward(b.undo) {
+		undo()
+	}
+}
+
+// pinToCore gives the last core to the board, and the others to this process.
+func (b *Board) pinToCore() error {
+	var allowed unix.CPUSet
+	if err := unix.SchedGetaffinity(0, &allowed); err != nil {
+		return err
+	}
+	var cores []string
+	for i := 0; len(cores) < allowed.Count(); i++ {
+		if allowed.IsSet(i) {
+			cores = append(cores, strconv.Itoa(i))
+		}
+	}
+	pinSelf := func(cores []string) error {
+		return runCommand("taskset", "--all-tasks", "--cpu-list", "--pid", strings.Join(cores, ","), strconv.Itoa(os.Getpid()))
+	}
+	b.undo = append(b.undo, func() { _ = pinSelf(cores) })
+	b.CommandPrefix = append(b.CommandPrefix, "taskset", "--cpu-list", cores[len(cores)-1])
+	return pinSelf(cores[:max(1, len(cores)-1)])
+}
+
+// limit limits processor time and memory. With cgroup v2 systemd makes the group, because a group that has
+// processes can't have limited groups below it.
+func (b *Board) limit() error {
+	own, err := os.ReadFile("/proc/self/cgroup")
+	if err != nil {
+		return err
+	}
+	if !strings.Contains(string(own), ":memory:") {
+		scope := []string{"systemd-run", "--scope", "--quiet", "--collect", "-p", "CPUQuota=25%", "-p", fmt.Sprint("CPUQuotaPeriodSec=", boardPeriod),
+			"-p", fmt.Sprint("MemoryMax=", boardBytes), "-p", "MemorySwapMax=0"}
+		b.CommandPrefix = append(b.CommandPrefix, scope...)
+		return runCommand(append(scope, "true")...)
+	}
+	return errors.Join(
+		b.addGroup(string(own), "memory", limit{"limit_in_bytes", boardBytes}, limit{"swappiness", 0}),
+		b.addGroup(string(own), "cpu", limit{"cfs_period_us", boardPeriod.Microseconds()}, limit{"cfs_quota_us", boardPeriod.Microseconds() / 4},
+			limit{"shares", boardShares}))
+}
+
+// limit is a file of a control group, without the name of its controller.
+type limit struct {
+	file  string
+	value int64
+}
+
+// addGroup makes a group of cgroup v1 below that of this process. own is the text of /proc/self/cgroup.
+func (b *Board) addGroup(own, controller string, limits ...limit) error {
+	parent := ""
+	for line := range strings.Lines(own) {
+		if f := strings.SplitN(strings.TrimSpace(line), ":", 3); len(f) == 3 && slices.Contains(strings.Split(f[1], ","), controller) {
+			parent = f[2]
+		}
+	}
+	group, err := os.MkdirTemp(filepath.Join("/sys/fs/cgroup", controller, parent), "cistern-board-")
+	if err != nil {
+		return err
+	}
+	b.undo = append(b.undo, func() { _ = os.Remove(group) })
+	for _, l := range limits {
+		if err := os.WriteFile(filepath.Join(group, controller+"."+l.file), fmt.Append(nil, l.value), 0); err != nil {
+			return err
+		}
+	}
+	b.CommandPrefix = append(b.CommandPrefix, "sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, group)
+	return nil
+}
+
+// mountCard makes the card that card.go describes.
+func (b *Board) mountCard() error {
+	dir, err := os.MkdirTemp("", "cistern-card-")
+	if err != nil {
+		return err
+	}
+	b.undo = append(b.undo, func() { _ = os.Remove(dir) })
+	mounted := make(chan string, 1)
+	server, err := rig.Start(mounted, "/proc/self/exe", CardArgument, dir)
+	if err != nil {
+		return err
+	}
+	if <-mounted == "" {
+		<-server.Exited()
+		return fmt.Errorf("the card needs FUSE: %s", strings.TrimSpace(server.Output()))
+	}
+	b.undo = append(b.undo, server.Kill, func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	disk, err := rig.NewDiskIn(dir, cardBytes)
+	if err != nil {
+		return err
+	}
+	b.undo = append(b.undo, disk.Close)
+	b.disk, b.Dir = disk, disk.Dir
+	b.syncTime, err = rig.SyncTime(b.Dir)
+	return err
+}
+
+func runCommand(line ...string) error {
+	if out, err := exec.Command(line[0], line[1:]...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", line[0], err, strings.TrimSpace(string(out)))
+	}
+	return nil
+}

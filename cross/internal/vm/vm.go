@@ -1,0 +1,198 @@
+// Package vm runs emulated machines (qemu-system-aarch64) with the Raspberry Pi's kernel.
+//
+// A machine is a child process. Tests can wait for lines on its serial console, and read why the machine
+// ended. A reset ends it too.
+package vm
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"sync"
+
+	"cistern/cross/internal/rig"
+)
+
+// emulator is the program; Debian's package is qemu-system-arm.
+const emulator = "qemu-system-aarch64"
+
+// KernelFolder returns the folder with vmlinuz and the device trees. The go command downloads it if necessary.
+func KernelFolder(ctx context.Context) (string, error) {
+	download := `cd "$(go list -f {{.Dir}} cistern/cross/internal/vm)/kernel" && GOWORK=off go mod download -json github.com/gokrazy/kernel.rpi`
+	out, err := exec.CommandContext(ctx, "sh", "-c", download).Output()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w\n%s", download, err, out)
+	}
+	var module struct{ Dir string }
+	err = json.Unmarshal(out, &module)
+	return module.Dir, err
+}
+
+// VM is one machine, from power on to its end.
+type VM struct {
+	cmd      *exec.Cmd
+	monitor  io.WriteCloser // the emulator's stdin, for QMP commands
+	console  *console       // the machine's serial console
+	errorOut *console       // the emulator's error output
+	forward  map[int]string
+
+	mu    sync.Mutex
+	end   End
+	ended chan struct{}
+}
+
+// End is the reason why a machine ended.
+type End string
+
+// Reasons for the end of a machine. Killed is also used if the emulator has not reported a reason.
+const (
+	Killed    End = "killed"
+	Reset     End = "reset by the guest"
+	PoweredOn End = "still on"
+	PowerOff  End = "switched off by the guest"
+	Panicked  End = "panicked"
+)
+
+// Start starts a machine. It runs until ctx ends, Kill is called, or the machine resets or switches itself off.
+func Start(ctx context.Context, c Config) (*VM, error) {
+	if err := c.complete(); err != nil {
+		return nil, err
+	}
+	v := &VM{
+		console:  newConsole(),
+		errorOut: newConsole(),
+		forward:  c.Forward,
+		end:      PoweredOn,
+		ended:    make(chan struct{}),
+	}
+	v.cmd = exec.CommandContext(ctx, emulator, c.arguments()...)
+	v.cmd.Stderr = v.errorOut
+	v.cmd.SysProcAttr = rig.ChildAttributes()
+	if err := v.run(); err != nil {
+		return nil, err
+	}
+	return v, nil
+}
+
+// run starts the emulator. The serial console is file descriptor 3. QMP, the monitor protocol, uses stdin and
+// stdout.
+func (v *VM) run() error {
+	commands, err := v.cmd.StdinPipe()
+	if err != nil {
+		return err
+	}
+	events, err := v.cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	serial, other, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	v.monitor, v.cmd.ExtraFiles = commands, []*os.File{other}
+	err = v.cmd.Start()
+	other.Close()
+	if err != nil {
+		serial.Close()
+		if errors.Is(err, exec.ErrNotFound) {
+			return fmt.Errorf("vm: %s is not installed; on Debian: apt-get install qemu-system-arm", emulator)
+		}
+		return fmt.Errorf("vm: starting %s: %w", emulator, err)
+	}
+	if _, err := io.WriteString(commands, greeting); err != nil {
+		v.errorOut.addLine("vm: the emulator accepts no commands: " + err.Error())
+	}
+	go v.wait(events, serial)
+	return nil
+}
+
+// wait reads the emulator's output until its process ends, and then closes v.ended.
+func (v *VM) wait(events, serial io.ReadCloser) {
+	var reading sync.WaitGroup
+	reading.Go(func() { _, _ = io.Copy(v.console, serial) })
+	reading.Go(func() { readEvents(events, v.setEnd) })
+	reading.Wait() // both pipes close when the process ends
+	serial.Close()
+	err := v.cmd.Wait()
+	v.mu.Lock()
+	if v.end == PoweredOn {
+		v.end = Killed
+		v.errorOut.addLine(fmt.Sprint("vm: the emulator ended: ", err))
+	}
+	v.mu.Unlock()
+	v.console.close()
+	close(v.ended)
+}
+
+// setEnd stores the first reason.
+func (v *VM) setEnd(e End) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.end == PoweredOn {
+		v.end = e
+	}
+}
+
+// Kill ends the emulator and waits for it. This is no power cut: writes that the guest has not flushed are
+// still in this computer's cache. For a power cut call nbd.Card.PowerCut first.
+func (v *VM) Kill() {
+	_ = v.cmd.Process.Kill() // an error means that the process has ended already
+	<-v.ended
+}
+
+// Ended returns a channel that is closed when the machine ends.
+func (v *VM) Ended() <-chan struct{} { return v.ended }
+
+// Reason returns why the machine ended, or PoweredOn while it runs.
+func (v *VM) Reason() End {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.end
+}
+
+// AwaitEnd waits until the machine ends, and returns the reason. If ctx ends first, the error contains the
+// machine's last output.
+func (v *VM) AwaitEnd(ctx context.Context) (End, error) {
+	select {
+	case <-v.ended:
+		return v.Reason(), nil
+	case <-ctx.Done():
+		return PoweredOn, fmt.Errorf("vm: the machine is still on: %w\n%s", context.Cause(ctx), v.Tail())
+	}
+}
+
+// Await waits for a line of the console that contains text, and returns the first one. An error contains the
+// machine's last output.
+func (v *VM) Await(ctx context.Context, text string) (string, error) {
+	line, err := v.console.await(ctx, text)
+	if err != nil {
+		return "", fmt.Errorf("vm: no line with %q on the console: %w\n%s", text, err, v.Tail())
+	}
+	return line, nil
+}
+
+// Tail returns the last output of the machine and of the emulator, for the errors of tests.
+func (v *VM) Tail() string {
+	return fmt.Sprintf("--- last output of the machine (pid %d, %s):\n%s\n--- last output of the emulator:\n%s",
+		v.PID(), v.Reason(), v.console.tail(tailBytes), v.errorOut.tail(tailBytes))
+}
+
+// Address returns the address on this computer that is forwarded to a port of the machine.
+func (v *VM) Address(port int) string { return v.forward[port] }
+
+// PID is the process id of the emulator.
+func (v *VM) PID() int { return v.cmd.Process.Pid }
+
+// PressPowerButton presses the machine's power button. The guest decides how to react.
+func (v *VM) PressPowerButton() error { return v.command("system_powerdown") }
+
+func (v *VM) command(name string) error {
+	if _, err := fmt.Fprintf(v.monitor, "{\"execute\":%q}\n", name); err != nil {
+		return fmt.Errorf("vm: %s: %w", name, err)
+	}
+	return nil
+}

@@ -1,0 +1,83 @@
+package lint
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/gossip/base/await"
+)
+
+const root = "../.."
+
+var (
+	link      = regexp.MustCompile(`(?:\]\(|src=")([^:)"]+)[)"]`)    // in Markdown, without a scheme
+	guide     = regexp.MustCompile(`\bdocs/[\w/-]+\.md(?:#[\w-]+)?`) // in any file
+	onGitHub  = regexp.MustCompile(`\.\./security/`)
+	heading   = regexp.MustCompile(`(?m)^#+ (.*)`)
+	codeBlock = regexp.MustCompile("(?s)```.*?```")
+	notInSlug = regexp.MustCompile(`[^\w -]`)
+)
+
+// Links in Markdown files, and the pages that hints and comments name, lead to a file and its heading.
+func TestLinksLeadSomewhere(t *testing.T) {
+	checked := 0
+	await.NoError(t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.Name() == "testdata" || d.IsDir() && (d.Name() == ".git" || path == filepath.Join(root, "build")):
+			return fs.SkipDir
+		case !slices.Contains([]string{".md", ".go", ".toml", ".yml", ".yaml"}, filepath.Ext(path)):
+			return nil
+		}
+		text, err := os.ReadFile(path)
+		for _, target := range targets(path, string(text)) {
+			checked++
+			if !exists(target) {
+				t.Errorf("%s refers to %s, which does not exist", path, target)
+			}
+		}
+		return err
+	}))
+	if checked < 100 {
+		t.Errorf("found %d links, want 100 or more", checked)
+	}
+}
+
+// targets returns the paths to which a file refers, each with its anchor.
+func targets(path, text string) (found []string) {
+	for _, name := range guide.FindAllString(text, -1) {
+		found = append(found, filepath.Join(root, name))
+	}
+	if filepath.Ext(path) != ".md" {
+		return found
+	}
+	for _, m := range link.FindAllStringSubmatch(text, -1) {
+		switch {
+		case strings.HasPrefix(m[1], "#"):
+			found = append(found, path+m[1])
+		case !onGitHub.MatchString(m[1]):
+			found = append(found, filepath.Join(filepath.Dir(path), m[1]))
+		}
+	}
+	return found
+}
+
+// exists reports whether a file exists, and has a heading for the anchor by GitHub's rules.
+func exists(target string) bool {
+	path, anchor, hasAnchor := strings.Cut(target, "#")
+	if !hasAnchor {
+		_, err := os.Stat(path)
+		return err == nil
+	}
+	text, err := os.ReadFile(path)
+	headings := heading.FindAllStringSubmatch(codeBlock.ReplaceAllString(string(text), ""), -1)
+	return err == nil && slices.ContainsFunc(headings, func(m []string) bool {
+		return strings.ReplaceAll(notInSlug.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-") == anchor
+	})
+}

@@ -1,0 +1,43 @@
+# The Debian package, for `make deb` and `make release` alike. The script `deb` runs nfpm with it and sets the variables.
+# Paths are relative to the repository's root. All files get the time in SOURCE_DATE_EPOCH.
+name: cistern
+version: ${VERSION}
+arch: ${ARCH}
+maintainer: The Cistern authors <cistern@localhost>
+license: Apache-2.0
+section: net
+priority: optional
+description: |
+  store-and-forward MQTT broker that delivers to Kafka exactly once
+  Devices publish over MQTT. Each message is acknowledged when it is on disk,
+  and reaches the upstream Kafka cluster or MQTT broker, however long the
+  uplink was down.
+depends: [systemd]
+deb: {compression: xz} # the dpkg of Debian 11 does not support zstd
+scripts:
+  preinstall: cross/packaging/deb/postinst # it tells the two apart
+  postinstall: cross/packaging/deb/postinst
+  preremove: cross/packaging/deb/prerm
+  postremove: cross/packaging/deb/postrm
+contents:
+  - {src: "${PROGRAM}", expand: true, dst: /usr/bin/cistern, file_info: {mode: 0o755}}
+  - {dst: /etc/cistern, type: dir, file_info: {mode: 0o750}}
+  - {src: cross/packaging/deb/cistern.toml, dst: /etc/cistern/cistern.toml, type: config|noreplace, file_info: &text {mode: 0o644}}
+  - {src: cross/packaging/deb/slot-shared.conf, dst: /etc/rpi-image-gen/slot-shared.d/cistern.conf, file_info: *text}
+  # The systemd tools of Debian 11 do not search /usr/lib.
+  - {src: cross/packaging/deb/*.service, dst: /lib/systemd/system/, file_info: *text}
+  - {src: cross/packaging/deb/*.path, dst: /lib/systemd/system/, file_info: *text}
+  - {src: cross/packaging/deb/update, dst: /usr/lib/cistern/update, file_info: {mode: 0o755}}
+  - {src: cross/packaging/deb/sysusers.conf, dst: /usr/lib/sysusers.d/cistern.conf, file_info: *text}
+  - {src: cross/packaging/deb/sysctl.conf, dst: /usr/lib/sysctl.d/60-cistern.conf, file_info: *text}
+  - {src: build/documents/bash/cistern, dst: /usr/share/bash-completion/completions/cistern, file_info: *text}
+  - {src: build/documents/fish/cistern.fish, dst: /usr/share/fish/vendor_completions.d/cistern.fish, file_info: *text}
+  - {src: build/documents/zsh/_cistern, dst: /usr/share/zsh/vendor-completions/_cistern, file_info: *text}
+  - {src: build/documents/man1/*, dst: /usr/share/man/man1/, file_info: *text}
+  - {src: build/documents/man5/*, dst: /usr/share/man/man5/, file_info: *text}
+  - {src: build/documents/licences.txt, dst: /usr/share/doc/cistern/, file_info: *text}
+  - {src: cross/packaging/deb/copyright, dst: /usr/share/doc/cistern/, file_info: *text}
+  - {src: CHANGELOG.md, dst: /usr/share/doc/cistern/, file_info: *text}
+  - {src: docs/*.md, dst: /usr/share/doc/cistern/docs/, file_info: *text}
+  - {src: agent/config/sample.toml, dst: /usr/share/doc/cistern/examples/cistern.toml, file_info: *text}
+  - {src: cross/packaging/deb/gpio.conf, dst: /usr/share/doc/cistern/examples/, file_info: *text}

@@ -1,0 +1,120 @@
+package fullstack
+
+import (
+	"context"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+
+	"cistern/bridge/drain/sinktest"
+)
+
+// kafkaCentre is a Kafka broker in memory. It remembers producers, and refuses wrong sequence numbers.
+type kafkaCentre struct {
+	s       *site
+	network kfake.VirtualNetwork
+	cluster *kfake.Cluster
+}
+
+func newCentre(s *site) *kafkaCentre {
+	versions := kversion.Stable()
+	versions.SetMaxKeyVersion(int16(kmsg.Produce), 6) // without zstd, whose encoders can't be used in another bubble
+	c := &kafkaCentre{s: s}
+	var err error
+	c.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(c.network.Listen), kfake.MaxVersions(versions),
+		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, commandsTopic), kfake.SeedTopics(1, receiptsTopic))
+	c.must(err)
+	return c
+}
+
+func (c *kafkaCentre) must(err error) {
+	if err != nil {
+		c.s.t.Fatalf("centre: %v", err)
+	}
+}
+
+// dialCentre connects the process with the centre, while its uplink is up.
+func (p *process) dialCentre(ctx context.Context, network, address string) (net.Conn, error) {
+	nc, err := p.s.centre.network.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	nc = sinktest.Buffered(nc, p.s.delay)
+	p.mu.Lock()
+	p.uplinks = append(p.uplinks, nc)
+	p.mu.Unlock()
+	p.s.mu.Lock()
+	isUp := p.g.process == p && p.g.outages == 0
+	p.s.mu.Unlock()
+	if !isUp {
+		p.closeUplinks()
+		return nil, errors.New("the uplink is down")
+	}
+	return nc, nil
+}
+
+func (p *process) closeUplinks() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, nc := range p.uplinks {
+		nc.Close()
+	}
+	p.uplinks = nil
+}
+
+func (c *kafkaCentre) client(opts ...kgo.Opt) *kgo.Client {
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		nc, err := c.network.DialContext(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return sinktest.Buffered(nc, 0), nil
+	}
+	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.cluster.ListenAddrs()...), kgo.Dialer(dial), kgo.DisableClientMetrics())...)
+	c.must(err)
+	return client
+}
+
+// read returns all records of a topic, in order for each partition.
+func (c *kafkaCentre) read(topic string) (all []*kgo.Record) {
+	ctx, cancel := context.WithTimeout(c.s.t.Context(), time.Minute)
+	defer cancel()
+	client := c.client(kgo.ConsumeTopics(topic))
+	defer client.Close()
+	ends, err := kadm.NewClient(client).ListEndOffsets(ctx, topic)
+	c.must(err)
+	total := 0
+	ends.Each(func(o kadm.ListedOffset) { total += int(o.Offset) })
+	for len(all) < total {
+		fetches := client.PollFetches(ctx)
+		c.must(fetches.Err())
+		all = append(all, fetches.Records()...)
+	}
+	return all
+}
+
+func (c *kafkaCentre) produce(records ...*kgo.Record) {
+	client := c.client(kgo.ProducerBatchCompression(kgo.NoCompression()))
+	defer client.Close()
+	for _, r := range records {
+		r.Context = c.s.t.Context() // a record that was read has one that has ended
+	}
+	c.must(client.ProduceSync(c.s.t.Context(), records...).FirstErr())
+}
+
+// recreate deletes a topic, and creates it again.
+func (c *kafkaCentre) recreate(topic string) {
+	client := c.client()
+	defer client.Close()
+	admin := kadm.NewClient(client)
+	_, err := admin.DeleteTopic(c.s.t.Context(), topic)
+	c.must(err)
+	_, err = admin.CreateTopic(c.s.t.Context(), c.s.stream.Partitions, -1, nil, topic)
+	c.must(err)
+}

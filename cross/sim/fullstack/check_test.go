@@ -1,0 +1,247 @@
+package fullstack
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"testing/synctest"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/bridge/drain"
+	"cistern/cross/internal/guarantees"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+// checkDrained checks that retention can't free records that a drainer still has to send.
+func (s *site) checkDrained() {
+	for _, g := range s.gateways {
+		p := g.running()
+		if p == nil {
+			continue
+		}
+		for _, id := range s.partitions() {
+			_, isDrainer := p.replicas.Drains(id)
+			cursor, isRunning := p.drain.Cursor(id)
+			if log := p.store.Log(id); isDrainer && isRunning && log.Released() > max(cursor, log.StartOffset()) && !s.t.Failed() {
+				s.t.Errorf("gateway %s, %s: the released offset is %d, the drain's cursor %d", g.name, id, log.Released(), cursor)
+			}
+		}
+	}
+}
+
+// settleTime is how long the site has to be idle: an idle drain notices within this time that the centre has lost records.
+const settleTime = 12 * time.Second
+
+// settle waits until the site has been idle for settleTime. If that takes too long, it returns the reason.
+func (s *site) settle() (err error) {
+	for limit, idleSince := time.Now().Add(s.settleWithin), time.Now(); time.Since(idleSince) < settleTime; time.Sleep(time.Second) {
+		s.repair()
+		synctest.Wait()
+		s.checkDrained()
+		if err = s.whyBusy(); err != nil {
+			idleSince = time.Now()
+		}
+		if err != nil && time.Now().After(limit) {
+			return err
+		}
+	}
+	return nil
+}
+
+// whyBusy returns an error unless all replicas have all records, and know that they are drained.
+func (s *site) whyBusy() error {
+	image := s.image()
+	if !s.isInSync() {
+		return fmt.Errorf("replicas are not in sync: %+v, %+v", image.Streams[s.stream.Name].Partitions, image.Streams[metadata.TablePrefix+tableName].Partitions)
+	}
+	errs := []error{s.whyCommandsWait()}
+	for _, g := range s.gateways {
+		p := g.running()
+		if p == nil {
+			return fmt.Errorf("gateway %s is down", g.name)
+		}
+		for _, f := range p.forward.Status().Partitions {
+			if f.Parked+f.Held > 0 {
+				errs = append(errs, fmt.Errorf("gateway %s has batches for a leader: %+v", g.name, f))
+			}
+		}
+		for _, d := range p.drain.Status().Partitions {
+			if d.Lag > 0 || d.State != drain.StateIdle {
+				errs = append(errs, fmt.Errorf("gateway %s drains %s: %s, lag %d: %s", g.name, d.Partition, d.State, d.Lag, d.Reason))
+			}
+		}
+		m, _ := image.Member(g.name)
+		for _, id := range s.partitions() {
+			if log := p.store.Log(id); image.Partition(id).IsReplica(m.ID) && (log == nil || log.Released() != log.EndOffset()) {
+				errs = append(errs, fmt.Errorf("gateway %s has records of %s that it does not know as drained", g.name, id))
+			}
+		}
+	}
+	return errors.Join(append(errs, s.whyOrphansStay())...)
+}
+
+func indexOf(value []byte) int {
+	n, _ := strconv.Atoi(string(value))
+	return n
+}
+
+// check compares the centre and the table with the ledger.
+func (s *site) check() {
+	s.ledger.mu.Lock()
+	defer s.ledger.mu.Unlock()
+	arrived := s.centre.read(s.stream.Name)
+	s.checkOnce(arrived)
+	s.checkNoneLost(arrived)
+	s.checkBacklogFirst(arrived)
+	s.checkTable()
+	for _, g := range s.gateways {
+		if lost := slices.DeleteFunc(g.running().store.Losses(), s.isTornRoll); len(lost) > 0 {
+			s.t.Errorf("gateway %s reports lost records: %+v", g.name, lost)
+		}
+	}
+}
+
+// checkReplicas reads all replicas, as scrubbing does. Once damage is repaired they must have the same batches, byte for byte,
+// whatever each has repacked.
+func (s *site) checkReplicas() {
+	image := s.image()
+	for _, id := range s.partitions() {
+		var replicas []*process
+		start := int64(0)
+		for _, n := range image.Partition(id).Replicas {
+			p := s.gatewayOf(image.Members[n]).running()
+			replicas, start = append(replicas, p), max(start, p.store.Log(id).StartOffset())
+		}
+		first := s.scrub(replicas[0], id, start)
+		for _, p := range replicas[1:] {
+			if other := s.scrub(p, id, start); first != nil && other != nil && !bytes.Equal(first, other) {
+				s.t.Errorf("%s: gateways %s and %s have different batches from offset %d on", id, replicas[0].g.name, p.g.name, start)
+			}
+		}
+	}
+	for _, g := range s.gateways {
+		if g.running().store.Stats().RepackedSegments > 0 {
+			s.count("gateways with repacked segments at the end")
+		}
+	}
+}
+
+// scrub returns the batches of a replica from an offset on, or nil if some have expired meanwhile.
+func (s *site) scrub(p *process, id metadata.PartitionID, at int64) (all []byte) {
+	log := p.store.Log(id)
+	for limit := time.Now().Add(time.Minute); at < log.HighWatermark(); {
+		more, err := log.Read(at, nil, 1<<20)
+		lost, isLost := errors.AsType[*segstore.CorruptError](err)
+		switch {
+		case errors.Is(err, segstore.ErrOffsetOutOfRange):
+			return nil
+		case isLost && s.hasCounted(bitRot) && time.Now().Before(limit):
+			s.count("repairs by scrubbing")
+			p.replicas.Repairer().Repair(id, lost.FirstOffset, lost.LastOffset)
+			time.Sleep(time.Second)
+		case err != nil:
+			s.t.Errorf("gateway %s: %v", p.g.name, err)
+			return nil
+		default:
+			all, at = append(all, more...), batch.EndOffset(more)
+		}
+	}
+	return all
+}
+
+// checkOnce checks that no record is at the centre twice, or behind a later one of its origin.
+func (s *site) checkOnce(arrived []*kgo.Record) {
+	seen, last := map[int]*kgo.Record{}, map[source]int{}
+	for _, r := range arrived {
+		n := indexOf(r.Value)
+		from := s.ledger.records[n].source
+		switch first := seen[n]; {
+		case first != nil && !s.accept(s.whyTwice(n)):
+			s.t.Errorf("record %d is twice in partition %d, at the offsets %d and %d, of the producers %d and %d: %+v", n, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID, s.ledger.records[n])
+			return
+		case first == nil && n < last[from] && !s.accept(s.whyLate(n)):
+			s.t.Errorf("record %d is behind record %d, at offset %d: %+v", n, last[from], r.Offset, s.ledger.records[n])
+			return
+		}
+		seen[n], last[from] = r, max(n, last[from])
+	}
+}
+
+// checkNoneLost checks that each confirmed record is at the centre.
+func (s *site) checkNoneLost(arrived []*kgo.Record) {
+	isThere, onFlash := map[int]bool{}, s.recordsOnAllReplicas()
+	for _, r := range arrived {
+		isThere[indexOf(r.Value)] = true
+	}
+	var missing []int
+	for n, r := range s.ledger.records {
+		if !r.isConfirmed {
+			continue
+		}
+		s.count("confirmed records")
+		if !isThere[n] && !s.accept(s.whyLost(n, onFlash[n])) {
+			missing = append(missing, n)
+		}
+	}
+	if len(missing) > 0 {
+		s.t.Errorf("%d confirmed records are not at the centre, the first of %+v: %v", len(missing), s.ledger.records[missing[0]], missing)
+	}
+}
+
+// recordsOnAllReplicas returns the records that no gateway has freed.
+func (s *site) recordsOnAllReplicas() map[int]bool {
+	found := map[int]bool{}
+	for _, id := range s.partitions() {
+		at := int64(0)
+		for _, g := range s.gateways {
+			if log := g.running().store.Log(id); log != nil {
+				at = max(at, log.StartOffset())
+			}
+		}
+		image := s.image()
+		log := s.gatewayOf(image.Members[image.Partition(id).Leader]).running().store.Log(id)
+		for at < log.HighWatermark() {
+			one, err := log.Read(at, nil, 1)
+			if err != nil {
+				s.t.Fatal(err)
+			}
+			for r, err := range batch.Records(one, 1<<20) {
+				if err != nil {
+					s.t.Fatal(err)
+				}
+				found[indexOf(r.Value)], at = true, r.Offset+1
+			}
+		}
+	}
+	return found
+}
+
+// checkTable checks that all gateways have the same values, and none that is older than a confirmed one.
+func (s *site) checkTable() {
+	first := maps.Collect(s.gateways[0].running().table.Range(""))
+	for _, g := range s.gateways[1:] {
+		if values := maps.Collect(g.running().table.Range("")); !maps.EqualFunc(first, values, slices.Equal) {
+			s.t.Errorf("gateway %s has the table %s, the first one has %s", g.name, values, first)
+		}
+	}
+	id := metadata.PartitionID{Stream: metadata.TablePrefix + tableName}
+	for key, puts := range s.ledger.values {
+		got := indexOf(first[key])
+		for _, p := range puts {
+			switch {
+			case p.value <= got:
+			case s.onlyDiskLied(id, p.span):
+				s.accept(guarantees.OnlyDiskLied)
+			default:
+				s.t.Errorf("key %s has the value %d, but %+v was confirmed", key, got, p)
+			}
+		}
+	}
+}

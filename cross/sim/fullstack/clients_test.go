@@ -1,0 +1,236 @@
+package fullstack
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+	"cistern/segstore/replica"
+)
+
+// record is a message of a client. Its value is its index in the ledger.
+type record struct {
+	source
+	span
+	isConfirmed bool // with acks=all
+
+	// Causes of exceptions.
+	lostUpstream   bool          // it was in the topic when that was deleted
+	isOrphaned     bool          // it was in an orphaned log
+	wasParkedAtLie bool          // it was parked when its disk stopped flushing, so the disk may lose the note of its handover
+	doubts         []drain.Doubt // with which gateways have reported it as a possible duplicate
+}
+
+// source has the records that stay in order.
+type source struct {
+	origin    string
+	partition metadata.PartitionID
+}
+
+// put is an acknowledged value of the table.
+type put struct {
+	value int
+	span
+}
+
+// ledger has all that clients have sent.
+type ledger struct {
+	mu      sync.Mutex
+	records []record
+	values  map[string][]put // of the table, by key, oldest first
+}
+
+// add notes a new record, and returns it with its index.
+func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.records = append(l.records, record{source: source{origin, p}, span: span{from: time.Now()}})
+	n := len(l.records) - 1
+	return &batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte(strconv.Itoa(n))}, n
+}
+
+// confirm notes a confirmation, unless the process has died before it could send it.
+func (p *process) confirm(n int, acks metadata.Acks) {
+	if p.g.running() != p || acks.Stronger(p.s.stream.Acks) != metadata.AcksAll {
+		return
+	}
+	l := &p.s.ledger
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if r := &l.records[n]; !r.isConfirmed {
+		r.isConfirmed, r.to = true, time.Now()
+	}
+}
+
+// startClients starts two devices and a writer of the table at each gateway, and Kafka clients of all kinds.
+func (s *site) startClients(ctx context.Context) {
+	s.ledger.values = map[string][]put{}
+	every := func(d time.Duration, do func()) {
+		s.running.Go(func() {
+			for retry.Sleep(ctx, s.upTo(2*d)) == nil {
+				do()
+			}
+		})
+	}
+	for _, g := range s.gateways {
+		every(250*time.Millisecond, func() {
+			if p := g.running(); p != nil {
+				p.publish(fmt.Sprint("device at ", g.name, " ", p.start), device{p})
+			}
+		})
+		every(400*time.Millisecond, g.withdrawingPublisher())
+		value := 0
+		every(time.Second, func() { value++; g.put(value) })
+	}
+	for _, acks := range []metadata.Acks{metadata.AcksNone, metadata.AcksLeader, metadata.AcksAll} {
+		every(400*time.Millisecond, func() { s.produceWithoutID(acks) })
+		c := &producer{s: s, acks: acks, partition: s.anyPartition()}
+		every(600*time.Millisecond, c.produce)
+	}
+}
+
+func (s *site) anyPartition() metadata.PartitionID {
+	return s.partitions()[s.pick(int(s.stream.Partitions))]
+}
+
+// publish publishes a message of a device. It does not wait for the confirmation.
+func (p *process) publish(origin string, c ingest.Completion) {
+	id := p.s.anyPartition()
+	r, n := p.s.ledger.add(origin, id)
+	_ = p.ingest.Append(p.ctx, id, r, c, uint64(n)) // a refused message is not confirmed
+}
+
+// device implements ingest.Completion.
+type device struct{ p *process }
+
+func (d device) Flush() {}
+
+func (d device) Complete(n uint64, _ int64, err error) bool {
+	if err == nil {
+		d.p.confirm(int(n), metadata.AcksNone)
+	}
+	return false
+}
+
+// withdrawingDevice is the connection of a device with QoS 2. It implements ingest.Withdrawer.
+type withdrawingDevice struct {
+	device
+	isEnded atomic.Bool
+}
+
+func (d *withdrawingDevice) Withdraws(isStalled bool) bool {
+	if isStalled && !d.isEnded.Swap(true) {
+		d.p.s.count("connections with withdrawn records")
+	}
+	return d.isEnded.Load()
+}
+
+// withdrawingPublisher returns a function that publishes with QoS 2. It connects again when its connection has ended.
+func (g *gateway) withdrawingPublisher() func() {
+	var d *withdrawingDevice
+	connections := 0
+	return func() {
+		p := g.running()
+		if p == nil {
+			return
+		}
+		if d == nil || d.p != p || d.isEnded.Load() {
+			d = &withdrawingDevice{device: device{p}}
+			connections++
+		}
+		p.publish(fmt.Sprint("device with QoS 2 at ", g.name, " ", connections), d)
+	}
+}
+
+// put sets one of the gateway's keys in the table.
+func (g *gateway) put(value int) {
+	p := g.running()
+	if p == nil {
+		return
+	}
+	key, began := fmt.Sprint(g.name, g.s.pick(4)), time.Now()
+	if p.table.Put(p.ctx, key, []byte(strconv.Itoa(value))) == nil && g.running() == p {
+		l := &g.s.ledger
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.values[key] = append(l.values[key], put{value, span{began, time.Now()}})
+	}
+}
+
+// newBatch returns a batch with a new record, and the record's index.
+func (s *site) newBatch(origin string, id metadata.PartitionID, by batch.Producer) ([]byte, int) {
+	r, n := s.ledger.add(origin, id)
+	b := batch.NewBuilder(metadata.CodecNone)
+	_, appendErr := b.Append(r)
+	one, err := b.AppendTo(nil, by)
+	if err := errors.Join(appendErr, err); err != nil {
+		panic(err)
+	}
+	return one, n
+}
+
+// deliver sends the batch with record n as bridge/kafka/broker does. The channel gets the answer.
+func (p *process) deliver(id metadata.PartitionID, one []byte, n int, acks metadata.Acks) <-chan error {
+	done := make(chan error, 1)
+	p.forward.Deliver([]*replica.Append{{Partition: id, Batch: slices.Clone(one), Acks: acks, Done: func(a *replica.Append) {
+		if a.Err == nil && acks != metadata.AcksNone { // acks=0 has no response
+			p.confirm(n, acks)
+		}
+		done <- a.Err
+	}}})
+	return done
+}
+
+// produceWithoutID sends a batch of a Kafka client without a producer id, once.
+func (s *site) produceWithoutID(acks metadata.Acks) {
+	if p, id := s.anyGateway().running(), s.anyPartition(); p != nil {
+		one, n := s.newBatch(fmt.Sprint("client with acks ", acks, " at ", p.g.name, " ", p.start), id, batch.NoProducer)
+		p.deliver(id, one, n, acks)
+	}
+}
+
+// producer is a Kafka client with a producer id. It sends its batch again, through any gateway, until it is confirmed.
+type producer struct {
+	s         *site
+	acks      metadata.Acks
+	partition metadata.PartitionID
+	next      batch.Producer
+	batch     []byte // not confirmed yet
+	n         int    // index of its record
+}
+
+func (p *producer) produce() {
+	process := p.s.anyGateway().running()
+	if process == nil {
+		return
+	}
+	if p.next.ID == 0 {
+		p.next = batch.Producer{ID: replica.NewClientID()}
+	}
+	if p.batch == nil {
+		p.batch, p.n = p.s.newBatch(fmt.Sprint("producer ", p.next.ID), p.partition, p.next)
+	}
+	select {
+	case <-process.ctx.Done():
+	case <-time.After(requestTimeout):
+	case err := <-process.deliver(p.partition, p.batch, p.n, p.acks):
+		switch {
+		case err == nil:
+			p.batch = nil
+			p.next.Sequence++
+		case errors.Is(err, replica.ErrOutOfOrderSequence), errors.Is(err, replica.ErrUnknownProducer): // the client reports it to its program
+			p.s.count("producers that lost their sequence")
+			p.batch, p.next = nil, batch.Producer{}
+		}
+	}
+}

@@ -1,0 +1,469 @@
+package fullstack
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/bridge/downlink"
+	"cistern/bridge/downlink/kafkasource"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/session"
+	message "cistern/bridge/record"
+	"cistern/cross/internal/guarantees"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	"cistern/segstore/replica/sitelog"
+	"cistern/segstore/table"
+)
+
+// Each command is followed from Kafka through the real MQTT server to a device, and its receipts back. devices_test.go has the
+// MQTT clients.
+
+const (
+	commandsTopic = "commands"
+	receiptsTopic = metadata.ReceiptsStream + ".site"
+	controlStream = "control" // has the messages of the local panel
+	sessionsTable = "sessions"
+)
+
+// sent is a command from upstream, or a message of the local panel. Its index is its payload, and a command's id.
+type sent struct {
+	topic     string
+	isLocal   bool
+	addressee *subscriber // nil if no one may acknowledge it
+	expires   time.Time
+	isLost    bool // with the upstream, which went back to a backup
+
+	span                 // from the sender's start, until the PUBACK or the final receipt
+	acceptedBy time.Time // the site is known to have accepted it by then; zero if it is not
+	receipts   []downlink.Receipt
+}
+
+func (m *sent) String() string {
+	text := fmt.Sprintf("{%s local=%t lost=%t, sent %s, accepted by %s, ended %s, expires %s", m.topic, m.isLocal, m.isLost,
+		clockOf(m.from), clockOf(m.acceptedBy), clockOf(m.to), m.expires.Format(time.StampMilli))
+	for _, r := range m.receipts {
+		text += fmt.Sprintf("; offset %d %s %s %s %s", r.Offset, r.State, clockOf(r.Time), r.Client, r.Reason)
+	}
+	return text + "}"
+}
+
+// clockOf returns a time as in the gateways' logs.
+func clockOf(t time.Time) string { return t.Local().Format("15:04:05.000") }
+
+// final returns the command's first final receipt.
+func (m *sent) final() (r downlink.Receipt, ok bool) {
+	i := slices.IndexFunc(m.receipts, func(r downlink.Receipt) bool { return r.State.IsFinal() })
+	if i < 0 {
+		return r, false
+	}
+	return m.receipts[i], true
+}
+
+// traffic has all that was sent to the devices, and what they saw.
+type traffic struct {
+	busy chan struct{} // has a value during a change of the topic; virtual time would stand still at a mutex
+
+	mu             sync.Mutex
+	sent           []*sent
+	devices        []*subscriber
+	firstReceiptAt time.Time
+	isCalm         bool // the devices stay online
+}
+
+func (c *traffic) add(m *sent) (payload []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m.from = time.Now()
+	c.sent = append(c.sent, m)
+	return []byte(strconv.Itoa(len(c.sent) - 1))
+}
+
+// commandStreams returns the streams of the downlink and of the MQTT server. They are replicated like the run's own stream.
+func (s *site) commandStreams() (all []metadata.StreamConfig) {
+	for _, name := range []string{metadata.OrdersStream, metadata.ReceiptsStream, controlStream} {
+		c := metadata.DefaultStreamConfig(name)
+		c.Replicas, c.MinInsync, c.SiteOnly = s.stream.Replicas, s.stream.MinInsync, name != metadata.ReceiptsStream
+		all = append(all, c)
+	}
+	all[2].Partitions = 2
+	return append(all, table.Stream(downlink.TableName), table.Stream(sessionsTable))
+}
+
+// openDownlink returns the parts of the downlink and of the MQTT server that have to run.
+func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) error {
+	s := p.s
+	p.logs = sitelog.New(sitelog.Config{Replicas: p.replicas, Peers: p, Logger: p.log})
+	logs := func(id metadata.PartitionID) (fanout.Log, error) { return p.logs.Open(id) }
+	openTable := func(c table.Config) *table.Table {
+		c.Store, c.Records, c.Replicas, c.Logger = p.store, p.ingest, p.replicas, p.log
+		return table.New(c)
+	}
+	ledger, sessions := openTable(table.Config{Name: downlink.TableName, BytesMax: downlink.TableBytes}), openTable(table.Config{Name: sessionsTable, Choose: session.Choose})
+	router, err := mqtt.NewRouter([]mqtt.Route{{Filter: "#", Stream: controlStream, Acks: metadata.AcksAll, IsLocal: true}, {Filter: "#", Stream: metadata.OrdersStream}},
+		func(stream string) int32 { return map[string]int32{controlStream: 2, metadata.OrdersStream: 1}[stream] }, "site", nil)
+	p.must(err)
+	c := downlink.Config{
+		Site: "site", Allows: func(topic string) bool { return strings.HasSuffix(topic, "/set") },
+		Source: &kafkasource.Source{Client: sink.Client(), Login: p.centreLogin(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
+			Wait: 5 * time.Second, Answered: sink.NoteAnswer, Logger: p.log},
+		MayRead: func() bool {
+			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
+			return drains && sink.Uplink().State != drain.UplinkDown // unlike an agent, also without a quorum: then two gateways read
+		},
+		Store: p.store, Logs: logs, Partitions: router.Partitions, Leader: p.replicas, Records: p.ingest, Table: ledger, PinBytes: 1 << 20,
+		Now: p.newClock(sink), ClockMark: func(dst []byte, _ time.Time) []byte { return dst }, Logger: p.log,
+	}
+	if !s.isStandalone {
+		c.Gateway = p.g.name
+	}
+	p.downlink, p.sessions = downlink.New(c), sessions
+	store := session.New(session.Config{Table: sessions, Gateway: p.g.name, Logger: p.log,
+		Live: func() map[metadata.PartitionID]int64 { return p.mqtt.LivePositions() },
+		IsAlive: func(gateway string) bool {
+			m, ok := p.Image().Member(gateway)
+			return ok && !m.Fenced
+		}})
+	p.mqtt = mqtt.New(mqtt.Config{Router: func() *mqtt.Router { return router }, Appender: p.ingest, Logs: logs, Sessions: store, Commands: p.downlink, Logger: p.log})
+	return []func(context.Context) error{ledger.Run, sessions.Run, store.Run, p.mqtt.Run, p.downlink.Read,
+		func(ctx context.Context) error { return p.downlink.Run(ctx, p.mqtt) }}
+}
+
+// newClock returns the clock of a process. It starts hours or days wrong, and only some processes ever learn the time from upstream.
+func (p *process) newClock(sink *kafkasink.Sink) func() (time.Time, downlink.TimeSource) {
+	s := p.s
+	wrong, learns := s.upTo(96*time.Hour)-48*time.Hour, p.g == s.gateways[0] || s.pick(2) == 0
+	var hasLearned atomic.Bool
+	return func() (time.Time, downlink.TimeSource) {
+		if hasLearned.Load() || learns && sink.Uplink().State == drain.UplinkUp {
+			hasLearned.Store(true)
+			return time.Now(), downlink.UpstreamTime
+		}
+		return time.Now().Add(wrong), downlink.NoTime
+	}
+}
+
+// startCommands sends commands and local messages until sending ends. The devices and the reader of the receipts run until ctx ends.
+func (s *site) startCommands(ctx, sending context.Context) {
+	s.traffic.busy = make(chan struct{}, 1)
+	s.startDevices(ctx, sending)
+	s.running.Go(func() { s.readReceipts(ctx) })
+	s.running.Go(func() {
+		for retry.Sleep(sending, s.upTo(time.Second)) == nil {
+			d := s.traffic.devices[s.pick(3)]
+			switch s.pick(10) {
+			case 0:
+				s.sendCommand(d.id+"/open", nil, 0) // not allowed
+			case 1:
+				s.sendCommand("misspelled/set", nil, 0)
+			case 2, 3, 4:
+				s.sendCommand(d.topic(), d, 1+s.pick(6))
+			default:
+				s.sendCommand(d.topic(), d, 0)
+			}
+		}
+	})
+}
+
+// sendCommand sends a command with an expiry in seconds, or with 0 a long one.
+func (s *site) sendCommand(topic string, to *subscriber, expiry int) *sent {
+	c := &s.traffic
+	c.busy <- struct{}{}
+	defer func() { <-c.busy }()
+	if expiry == 0 && to != nil && !to.hasSession {
+		expiry = 60 // if its gateway dies, nothing else ends the command within the run
+	}
+	m, r := &sent{topic: topic, addressee: to, expires: time.Now().Add(downlink.DefaultExpiry)}, &kgo.Record{Topic: commandsTopic, Key: []byte(topic), Timestamp: time.Now()}
+	addHeader := func(name, value string) {
+		r.Headers = append(r.Headers, kgo.RecordHeader{Key: name, Value: []byte(value)})
+	}
+	if expiry > 0 {
+		m.expires = time.Now().Add(time.Duration(expiry) * time.Second)
+		addHeader(message.HeaderExpiry, strconv.Itoa(expiry))
+	}
+	if to != nil && (to.filter != topic || s.pick(2) == 0) {
+		addHeader(message.HeaderDevice, to.id)
+	}
+	r.Value = c.add(m)
+	addHeader(message.HeaderReceipt, string(r.Value))
+	s.centre.produce(r)
+	return m
+}
+
+// restoreCommands takes the topic of the commands back to an earlier state. Later commands get the offsets of the lost ones.
+func (s *site) restoreCommands(*gateway) func() {
+	if !s.hasCommands {
+		return nil
+	}
+	c := &s.traffic
+	c.busy <- struct{}{}
+	defer func() { <-c.busy }()
+	reconnect := s.cutUplinks(s.gateways...)
+	time.Sleep(time.Second) // requests in flight arrive
+	all := s.centre.read(commandsTopic)
+	slices.SortFunc(all, func(a, b *kgo.Record) int { return indexOf(a.Value) - indexOf(b.Value) })
+	kept := s.pick(len(all) + 1)
+	s.centre.recreate(commandsTopic)
+	s.centre.produce(all[:kept]...)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range all[kept:] {
+		c.sent[indexOf(r.Value)].isLost = true
+	}
+	return reconnect
+}
+
+func (s *site) readReceipts(ctx context.Context) {
+	client := s.centre.client(kgo.ConsumeTopics(receiptsTopic))
+	defer client.Close()
+	for ctx.Err() == nil {
+		for _, record := range client.PollFetches(ctx).Records() {
+			var r downlink.Receipt
+			s.centre.must(json.Unmarshal(record.Value, &r))
+			s.traffic.mu.Lock()
+			m := s.traffic.sent[indexOf([]byte(r.ID))]
+			m.receipts = append(m.receipts, r)
+			s.traffic.firstReceiptAt = cmp.Or(s.traffic.firstReceiptAt, time.Now())
+			if m.acceptedBy.IsZero() {
+				m.acceptedBy = time.Now()
+			}
+			if r.State.IsFinal() && m.to.IsZero() {
+				m.to = time.Now()
+			}
+			s.traffic.mu.Unlock()
+		}
+	}
+}
+
+// isExcused reports whether a message, or the state of a command, was under way when the only disk lied.
+func (s *site) isExcused(m *sent) bool {
+	for _, c := range s.commandStreams() {
+		for n := range c.Partitions {
+			if s.onlyDiskLied(metadata.PartitionID{Stream: c.Name, Partition: n}, m.span) {
+				return s.accept(guarantees.OnlyDiskLied)
+			}
+		}
+	}
+	return false
+}
+
+// whyCommandsWait returns an error unless each command has its final receipt, or the upstream lost it before the site read it.
+func (s *site) whyCommandsWait() error {
+	s.traffic.mu.Lock()
+	defer s.traffic.mu.Unlock()
+	for n, m := range s.traffic.sent {
+		_, isFinal := m.final()
+		isDue := !m.isLocal && (!m.isLost || len(m.receipts) > 0)
+		if isDue && !isFinal && !s.isExcused(m) {
+			return fmt.Errorf("command %d has no final receipt: %v", n, m)
+		}
+	}
+	return nil
+}
+
+// checkCommandsWork checks that a healthy site delivers a command to each device.
+func (s *site) checkCommandsWork() {
+	if !s.hasCommands {
+		return
+	}
+	var last []*sent
+	for _, d := range s.traffic.devices[:3] {
+		last = append(last, s.sendCommand(d.topic(), d, 0))
+	}
+	for limit := time.Now().Add(s.settleWithin); s.whyCommandsWait() != nil && time.Now().Before(limit); {
+		time.Sleep(time.Second)
+	}
+	s.traffic.mu.Lock()
+	defer s.traffic.mu.Unlock()
+	for _, m := range last {
+		if r, _ := m.final(); r.State != downlink.Delivered {
+			s.t.Errorf("after all faults, a command is not delivered: %v", m)
+		}
+	}
+}
+
+// checkCommands compares the receipts with what the devices saw.
+func (s *site) checkCommands() {
+	s.traffic.mu.Lock()
+	defer s.traffic.mu.Unlock()
+	for n, m := range s.traffic.sent {
+		if err := s.checkReceipts(n, m); err != nil && !s.isExcused(m) {
+			s.t.Errorf("command %d: %v; %v", n, err, m)
+		}
+	}
+	for _, d := range s.traffic.devices {
+		for i, x := range d.seen {
+			m := s.traffic.sent[x.n]
+			if err := s.checkArrival(d, i); err != nil && !s.isExcused(m) {
+				s.t.Errorf("%s got message %d at %s: %v; %v", d.id, x.n, clockOf(x.at), err, m)
+			}
+		}
+	}
+}
+
+// checkReceipts checks that a command has one final state, which claims no more than has happened.
+func (s *site) checkReceipts(n int, m *sent) error {
+	final, ok := m.final()
+	if !ok {
+		return nil
+	}
+	s.count(fmt.Sprintf("commands: %s %.36s", final.State, strings.Map(withoutDigits, final.Reason)))
+	for _, r := range m.receipts {
+		if r.State.IsFinal() && (r.State != final.State || r.Client != final.Client) {
+			return fmt.Errorf("it is both %s and %s", final.State, r.State)
+		}
+	}
+	var wasSeen, wasAcked bool
+	if m.addressee != nil {
+		wasSeen = slices.ContainsFunc(m.addressee.seen, func(x sighting) bool { return x.n == n })
+		wasAcked = slices.ContainsFunc(m.addressee.seen, func(x sighting) bool { return x.n == n && x.isAcked })
+	}
+	isKept := m.addressee != nil && m.addressee.hasSession && m.from.After(m.addressee.subscribedAt) && !m.addressee.subscribedAt.IsZero()
+	switch {
+	case final.State == downlink.Delivered && (!wasAcked || final.Client != m.addressee.id):
+		return fmt.Errorf("it is delivered to %q, but its addressee has not acknowledged it", final.Client)
+	case wasSeen && (final.State == downlink.Expired || final.State == downlink.Rejected):
+		return fmt.Errorf("it is %s, but its addressee got it", final.State)
+	case final.State == downlink.Expired && m.to.Before(m.expires.Add(-maxClockError)):
+		return fmt.Errorf("it has expired %s early", m.expires.Sub(m.to))
+	case strings.Contains(final.Reason, "held it back") && m.from.After(s.traffic.firstReceiptAt) && !s.hasCounted(commandsRestored):
+		return errors.New("it is held back, although the site and the upstream have the position")
+	case isKept && final.State == downlink.Rejected && strings.Contains(final.Reason, "persistent session"):
+		return fmt.Errorf("it is rejected for lack of an addressee, which has a session since %s", m.addressee.subscribedAt)
+	}
+	return nil
+}
+
+func withoutDigits(r rune) rune {
+	if '0' <= r && r <= '9' {
+		return -1
+	}
+	return r
+}
+
+// Bounds of the error of the site's time.
+const (
+	maxLateness   = 500 * time.Millisecond // a gateway that learns the time from a command is behind by that command's way
+	maxClockError = 15 * time.Second       // a learned time may be ahead
+)
+
+// checkArrival checks the message with an index in what a device saw.
+func (s *site) checkArrival(d *subscriber, i int) error {
+	x := d.seen[i]
+	m := s.traffic.sent[x.n]
+	isRepeat := slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool { return earlier.n == x.n })
+	switch {
+	case !m.isLocal && !strings.HasSuffix(m.topic, "/set"):
+		return errors.New("its topic is not allowed")
+	case !m.isLocal && x.id != strconv.Itoa(x.n):
+		return fmt.Errorf("it has the id %q", x.id)
+	case m.addressee == d && !m.isLocal && x.at.After(m.expires.Add(maxLateness)):
+		return fmt.Errorf("it has expired %s before", x.at.Sub(m.expires))
+	case m.addressee == d && !m.isLocal && !m.to.IsZero() && x.connectedAt.After(m.to):
+		if s.followsOlderRepeat(d, i) && s.accept(guarantees.CommandRepeated) {
+			return nil
+		}
+		return errors.New("it came on a connection that was made after its final receipt")
+	case isRepeat:
+		s.count("messages that a device got again")
+		return s.checkRepeat(d, i)
+	}
+	for _, earlier := range d.seen[:i] {
+		other := s.traffic.sent[earlier.n]
+		if !s.isNewer(earlier.n, x.n) || s.isExcused(other) {
+			continue
+		}
+		if !s.accept(s.whyFollows(d, i, earlier)) {
+			return fmt.Errorf("it came after the newer message %d, %v at %s", earlier.n, other, clockOf(earlier.at))
+		}
+	}
+	return nil
+}
+
+// whyFollows returns the exception under which the message with an index may follow a newer one, or "".
+func (s *site) whyFollows(d *subscriber, i int, newer sighting) guarantees.Exception {
+	x := d.seen[i]
+	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
+	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
+	isOfOlderSession := isOtherConnection && d.hasSession && newer.hasSubscribed
+	switch {
+	case isOfOlderSession && m.isLocal && m.from.Before(newer.connectedAt):
+		return guarantees.SessionStale
+	case predatesSubscription && (m.isLocal || x.lacksCommands):
+		return guarantees.CommandUnordered
+	case m.isLocal && !s.traffic.sent[newer.n].isLocal && s.anyDiskLied(m.span): // the command's barrier is the end of that disk's log
+		return guarantees.CommandUnordered
+	case m.isLocal:
+	case m.addressee != d && (isOtherConnection || newer.isDup): // nothing records that a connection has skipped a copy
+		return guarantees.CommandUnordered
+	case s.wasPassedInStall(d, i):
+		return guarantees.CommandUnordered
+	}
+	return ""
+}
+
+// wasPassedInStall reports whether a local message has passed the command with an index after the site had been stuck for 30 s.
+func (s *site) wasPassedInStall(d *subscriber, i int) bool {
+	x := d.seen[i]
+	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
+		hasPassed := s.traffic.sent[earlier.n].isLocal && s.isNewer(earlier.n, x.n)
+		return hasPassed && earlier.connectedAt != x.connectedAt && earlier.at.Sub(earlier.connectedAt) >= 30*time.Second
+	})
+}
+
+// isNewer reports whether the site has certainly accepted a message after another one on the same topic.
+func (s *site) isNewer(n, than int) bool {
+	m, other := s.traffic.sent[n], s.traffic.sent[than]
+	switch {
+	case m.topic != other.topic:
+		return false
+	case !m.isLocal && !other.isLocal:
+		return n > than
+	case other.isLocal && s.stream.MinInsync == 1: // it may have been parked
+		return false
+	}
+	return !other.acceptedBy.IsZero() && m.from.After(other.acceptedBy)
+}
+
+// checkRepeat checks that a repeated local message is not the device's last word, if a newer command was known to be delivered.
+func (s *site) checkRepeat(d *subscriber, i int) error {
+	x := d.seen[i]
+	for _, earlier := range d.seen[:i] {
+		m := s.traffic.sent[earlier.n]
+		final, _ := m.final()
+		isSettled := final.State == downlink.Delivered && final.Client == d.id && x.connectedAt.After(m.to)
+		if !isSettled || !s.isNewer(earlier.n, x.n) || s.isExcused(m) {
+			continue
+		}
+		if !slices.ContainsFunc(d.seen[i:], func(later sighting) bool { return later.n == earlier.n || s.isNewer(later.n, earlier.n) }) {
+			if x.at.After(m.expires.Add(-maxClockError)) && s.accept(guarantees.CommandRepeated) {
+				continue
+			}
+			return fmt.Errorf("it is a repeat, and the newer command %d does not follow it", earlier.n)
+		}
+	}
+	return nil
+}
+
+// followsOlderRepeat reports whether a device got a local message on a command's topic earlier in the same connection.
+func (s *site) followsOlderRepeat(d *subscriber, i int) bool {
+	x := d.seen[i]
+	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
+		m := s.traffic.sent[earlier.n]
+		return m.isLocal && m.topic == s.traffic.sent[x.n].topic && earlier.connectedAt == x.connectedAt && !s.isNewer(earlier.n, x.n)
+	})
+}

@@ -1,0 +1,276 @@
+package fullstack
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"time"
+
+	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/mqtt/packet"
+	message "cistern/bridge/record"
+	"cistern/cross/internal/guarantees"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+)
+
+// subscriber is an MQTT 5 device. It moves between the gateways, is switched off, and loses its network while it is connected.
+// traffic.mu guards what it has seen.
+type subscriber struct {
+	id         string
+	filter     string
+	hasSession bool
+
+	subscribedAt time.Time // when its present session was saved with the subscription, or zero
+	hasForked    bool      // it was at a gateway without its subscription, so the site may have two versions of its session
+	seen         []sighting
+}
+
+// sighting is the arrival of a message at a device.
+type sighting struct {
+	connection
+	n       int    // index in traffic.sent
+	id      string // the user property with a command's id
+	at      time.Time
+	isDup   bool // it was sent on an earlier connection too
+	isAcked bool // the device has begun to send its PUBACK
+}
+
+// connection describes how a device's connection began.
+type connection struct {
+	connectedAt   time.Time
+	hasSubscribed bool // it has sent a SUBSCRIBE
+	lacksCommands bool // its gateway could not know the end of the commands stream
+}
+
+func (d *subscriber) topic() string { return d.id + "/set" }
+
+// startDevices starts three addressees, a logger, and a panel that publishes to their topics until sending ends.
+func (s *site) startDevices(ctx, sending context.Context) {
+	s.traffic.devices = []*subscriber{
+		{id: "press", filter: "press/set", hasSession: true},
+		{id: "robot", filter: "robot/#", hasSession: true},
+		{id: "valve", filter: "valve/set"},
+		{id: "logger", filter: "#", hasSession: true},
+	}
+	context.AfterFunc(sending, func() {
+		s.traffic.mu.Lock()
+		defer s.traffic.mu.Unlock()
+		s.traffic.isCalm = true
+	})
+	for _, d := range s.traffic.devices {
+		s.running.Go(func() {
+			for ctx.Err() == nil {
+				_ = s.subscribe(ctx, d) // every connection ends with an error
+				_ = retry.Sleep(ctx, s.upTo([]time.Duration{time.Second, 8 * time.Second}[s.pick(2)]))
+			}
+		})
+	}
+	s.running.Go(func() {
+		for retry.Sleep(sending, s.upTo(time.Second)) == nil {
+			_ = s.publishLocally(sending)
+		}
+	})
+}
+
+// client is an MQTT connection.
+type client struct {
+	net.Conn
+	in *packet.Reader
+}
+
+var errGatewayDown = errors.New("the gateway is down")
+
+// connect connects to a gateway's process, which may be nil. The connection has no buffer towards the client, so a message arrives when it is read.
+func (s *site) connect(ctx context.Context, p *process, id string, hasSession bool) (c *client, isPresent bool, err error) {
+	if p == nil {
+		return nil, false, errGatewayDown
+	}
+	p.log.Info("a client connects", "client", id)
+	near, far := net.Pipe()
+	context.AfterFunc(p.ctx, func() { far.Close() })
+	context.AfterFunc(ctx, func() { near.Close() })
+	p.mqtt.ServeConn(far)
+	c = &client{slowWrites{near, sinktest.Buffered(writeOnly{near, ctx}, s.delay)}, packet.NewReader(near, 1<<10, nil)}
+	connect := packet.Connect{Version: packet.V5, ClientID: []byte(id), CleanStart: !hasSession}
+	if hasSession {
+		connect.Properties.SetNumber(packet.SessionExpiryInterval, 86400)
+	}
+	var ack packet.Connack
+	body, err := c.request(connect.AppendTo(nil))
+	if err == nil && (ack.Decode(packet.V5, body) != nil || ack.Reason.Failed()) {
+		err = errors.New("the connection is refused")
+	}
+	return c, ack.SessionPresent, err
+}
+
+// slowWrites is a connection whose writes take time.
+type slowWrites struct {
+	net.Conn
+	out net.Conn
+}
+
+func (w slowWrites) Write(b []byte) (int, error) { return w.out.Write(b) }
+func (w slowWrites) Close() error                { return errors.Join(w.out.Close(), w.Conn.Close()) }
+
+// writeOnly is a connection whose reads wait for the end of a context.
+type writeOnly struct {
+	net.Conn
+	ctx context.Context
+}
+
+func (w writeOnly) Read([]byte) (int, error) {
+	<-w.ctx.Done()
+	return 0, net.ErrClosed
+}
+
+// request sends a packet, and returns the body of the next one.
+func (c *client) request(b []byte) ([]byte, error) {
+	c.SetReadDeadline(time.Now().Add(10 * time.Second))
+	if _, err := c.Write(b); err != nil {
+		return nil, err
+	}
+	_, body, err := c.in.Next()
+	return body, err
+}
+
+// subscribe is one connection of a device.
+func (s *site) subscribe(ctx context.Context, d *subscriber) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	p := s.anyGateway().running()
+	if p == nil {
+		return errGatewayDown
+	}
+	conn := connection{connectedAt: time.Now(), lacksCommands: p.lacksCommands()}
+	if s.hasStaleSession(p, d) && s.accept(guarantees.SessionStale) {
+		d.hasForked = true
+		s.noteSession(d, false)
+	}
+	c, isPresent, err := s.connect(ctx, p, d.id, d.hasSession)
+	if c != nil {
+		defer c.Close()
+	}
+	if err != nil {
+		return err
+	}
+	if conn.hasSubscribed = !s.noteSession(d, isPresent); conn.hasSubscribed {
+		subscribe := packet.Subscribe{PacketID: 1}
+		subscribe.Add(d.filter, 1)
+		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
+	}
+	for leaveAt := time.Now().Add(s.upTo(15 * time.Second)); ; {
+		s.traffic.mu.Lock()
+		isCalm := s.traffic.isCalm
+		s.traffic.mu.Unlock()
+		if !isCalm && time.Now().After(leaveAt) {
+			return errors.New("it is switched off")
+		}
+		if !isCalm && !c.in.Ready() && s.pick(25) == 0 {
+			_ = retry.Sleep(ctx, s.upTo(10*time.Second)) // its network is gone
+		}
+		c.SetReadDeadline(time.Now().Add(time.Second))
+		h, body, err := c.in.Next()
+		if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if ackID := s.notePacket(d, h, body, conn, isCalm); ackID != 0 {
+			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))
+		} else if h.Type == packet.TypePublish {
+			return errors.New("it crashes before the PUBACK")
+		}
+	}
+}
+
+// hasStaleSession reports whether a gateway lacks a device's subscription, which another one may have, or may have replaced.
+func (s *site) hasStaleSession(p *process, d *subscriber) bool {
+	mayHaveIt := func(g *gateway) bool {
+		other := g.running()
+		return other == nil || bytes.Contains(other.sessions.Newest(d.id), []byte(d.filter))
+	}
+	isSubscribed := d.hasSession && !d.subscribedAt.IsZero()
+	isExplained := d.hasForked || slices.ContainsFunc(s.gateways, mayHaveIt)
+	return isSubscribed && !mayHaveIt(p.g) && isExplained
+}
+
+// lacksCommands reports whether the process is cut off from the leader of the commands stream, or there is none.
+func (p *process) lacksCommands() bool {
+	if p.s.isStandalone {
+		return false
+	}
+	image := p.s.image()
+	leader := image.Partition(metadata.PartitionID{Stream: metadata.OrdersStream}).Leader
+	return leader == metadata.NoNode || !p.hasQuorum() || p.reach(p.s.gatewayOf(image.Members[leader])) == nil
+}
+
+// noteSession notes whether a gateway has found the device's session, and reports whether the device has its subscription.
+func (s *site) noteSession(d *subscriber, isPresent bool) bool {
+	s.traffic.mu.Lock()
+	defer s.traffic.mu.Unlock()
+	if !isPresent {
+		if d.hasSession && !d.subscribedAt.IsZero() {
+			s.count("sessions that a gateway did not find")
+		}
+		d.subscribedAt = time.Time{}
+	}
+	return !d.subscribedAt.IsZero()
+}
+
+// notePacket notes what a device has received. It returns the packet id to acknowledge, or 0.
+func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn connection, isCalm bool) uint16 {
+	acks := isCalm || s.pick(20) > 0
+	s.traffic.mu.Lock()
+	defer s.traffic.mu.Unlock()
+	var suback packet.Suback
+	if h.Type == packet.TypeSuback && suback.Decode(packet.V5, body) == nil && suback.Reasons[0] == 1 {
+		d.subscribedAt = time.Now()
+	}
+	var p packet.Publish
+	if h.Type != packet.TypePublish || p.Decode(packet.V5, h.Flags, body) != nil {
+		return 0
+	}
+	x := sighting{n: indexOf(p.Payload), at: time.Now(), connection: conn, isDup: p.Dup, isAcked: acks}
+	for name, value := range p.Properties.Users() {
+		if string(name) == message.HeaderCommand {
+			x.id = string(value)
+		}
+	}
+	s.log.Info("a client gets a message", "client", d.id, "topic", string(p.Topic), "n", x.n, "command", x.id != "", "dup", p.Dup, "acks", acks)
+	d.seen = append(d.seen, x)
+	if !acks {
+		return 0
+	}
+	return p.PacketID
+}
+
+// publishLocally is one connection of the panel.
+func (s *site) publishLocally(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	c, _, err := s.connect(ctx, s.anyGateway().running(), "panel", false)
+	if c != nil {
+		defer c.Close()
+	}
+	for id := uint16(1); err == nil && id < 8; id++ {
+		d := s.traffic.devices[s.pick(3)]
+		m := &sent{topic: d.topic(), isLocal: true, addressee: d}
+		p := packet.Publish{Topic: []byte(m.topic), QoS: 1, PacketID: id, Payload: s.traffic.add(m)}
+		var body []byte
+		var ack packet.Ack
+		if body, err = c.request(p.AppendTo(nil, packet.V5)); err != nil || ack.Decode(packet.V5, body) != nil || ack.PacketID != id {
+			break
+		}
+		s.traffic.mu.Lock()
+		if !ack.Reason.Failed() {
+			m.acceptedBy, m.to = time.Now(), time.Now()
+		}
+		s.traffic.mu.Unlock()
+		err = retry.Sleep(ctx, s.upTo(time.Second))
+	}
+	return err
+}

@@ -1,0 +1,288 @@
+package fullstack
+
+import (
+	"slices"
+	"strings"
+	"testing/synctest"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/vfs/vfstest"
+)
+
+// Faults that the checks need to know.
+const (
+	lyingCard        = "blackout with a lying card"
+	tornFlush        = "power cut during a flush"
+	newCard          = "new card"
+	bitRot           = "bit rot in a packed file"
+	commandsRestored = "commands from a backup"
+	centreLost       = "topic created again"
+)
+
+// fault is a kind of fault. inject returns the function that ends it, or nil if the fault is not possible now.
+type fault struct {
+	name   string
+	lasts  time.Duration // at most
+	inject func(s *site, g *gateway) (end func())
+}
+
+var faults = []fault{
+	{"kill", 5 * time.Second, func(_ *site, g *gateway) func() { g.crash(false); return g.boot }},
+	{"power cut", 12 * time.Second, func(_ *site, g *gateway) func() { g.crash(true); return g.boot }},
+	{tornFlush, 2 * time.Second, (*site).cutPowerDuringFlush},
+	{"blackout", 3 * time.Second, func(s *site, _ *gateway) func() { return s.blackout() }},
+	{lyingCard, 3 * time.Second, (*site).lie},
+	{newCard, 3 * time.Second, (*site).replaceCard},
+	{"isolation", 8 * time.Second, func(s *site, g *gateway) func() { return s.cut(g, s.gateways...) }},
+	{"pair cut", 8 * time.Second, func(s *site, g *gateway) func() { return s.cut(g, s.anyGateway()) }},
+	{"uplink of a gateway", 15 * time.Second, func(s *site, g *gateway) func() { return s.cutUplinks(g) }},
+	{"uplink of the site", 15 * time.Second, func(s *site, _ *gateway) func() { return s.cutUplinks(s.gateways...) }},
+	{"unreadable flash", 25 * time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpRead}) }},
+	{"failed flush", time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpSync, Fail: 1}) }},
+	{"leader moved", time.Second, (*site).moveLeader},
+	{centreLost, 15 * time.Second, (*site).loseCentre},
+	{commandsRestored, 10 * time.Second, (*site).restoreCommands},
+	{bitRot, time.Second, (*site).rot},
+	{"clean stop", 8 * time.Second, func(_ *site, g *gateway) func() { g.shutDown(); return g.boot }},
+}
+
+const (
+	faultStep       = 100 * time.Millisecond
+	summaryInterval = 4 * time.Second // on average
+)
+
+// injectFaults injects and ends faults for faultTime. At the end it ends them all.
+func (s *site) injectFaults() {
+	type active struct {
+		until time.Time
+		end   func()
+	}
+	var all []active
+	for stop := time.Now().Add(s.faultTime); time.Now().Before(stop); time.Sleep(faultStep) {
+		for _, f := range faults {
+			if interval := s.intervals[f.name]; interval == 0 || s.upTo(interval) > faultStep {
+				continue
+			}
+			g := s.anyGateway()
+			s.log.Info("fault", "kind", f.name, "gateway", g.name)
+			if end := f.inject(s, g); end != nil {
+				s.count(f.name)
+				all = append(all, active{time.Now().Add(s.upTo(f.lasts)), end})
+			}
+		}
+		if s.upTo(summaryInterval) <= faultStep {
+			s.checkSummary()
+		}
+		all = slices.DeleteFunc(all, func(a active) bool {
+			isOver := time.Now().After(a.until)
+			if isOver {
+				a.end()
+			}
+			return isOver
+		})
+		synctest.Wait()
+		s.checkDrained()
+	}
+	for _, a := range all {
+		a.end()
+	}
+}
+
+// repair starts all gateways that are down.
+func (s *site) repair() {
+	for _, g := range s.gateways {
+		g.boot()
+	}
+}
+
+func (s *site) cutPowerDuringFlush(g *gateway) func() {
+	p := g.running()
+	if p == nil {
+		return nil
+	}
+	crash := func() { p.crash(true) }
+	p.duringSync.Store(&crash)
+	return func() { p.duringSync.Store(nil); g.boot() }
+}
+
+// blackout cuts the power of all gateways. They come back one after the other, in a new era.
+func (s *site) blackout() func() {
+	for _, g := range s.gateways {
+		g.crash(true)
+	}
+	s.beginEra()
+	return func() {
+		for first, i := s.pick(len(s.gateways)), 0; i < len(s.gateways); i++ {
+			s.gateways[(first+i)%len(s.gateways)].boot()
+			time.Sleep(s.upTo(300 * time.Millisecond))
+		}
+	}
+}
+
+func (s *site) beginEra() {
+	salt := uint64(s.pick(1 << 30))
+	s.commit(metadata.Change{BeginEra: &metadata.BeginEra{Era: s.image().Era + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
+}
+
+// lie is a blackout in which the first gateway's card loses its last commits, although it had reported them as flushed.
+func (s *site) lie(*gateway) func() {
+	g := s.gateways[0]
+	p := g.running()
+	if p == nil || s.stream.MinInsync < 2 || !s.isInSync() {
+		return nil
+	}
+	s.mu.Lock()
+	flushed := g.card.Crash(0, vfstest.Tear{})
+	s.mu.Unlock()
+	cut := s.beginLie()
+	p.markParked()
+	time.Sleep(s.upTo(time.Second))
+	end := s.blackout()
+	cut()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g.card = flushed
+	return end
+}
+
+// replaceCard gives a gateway an empty card, if two others have all confirmed records and can go on without it.
+func (s *site) replaceCard(g *gateway) func() {
+	_, lies := s.intervals[lyingCard]
+	isAway := func(g *gateway) bool {
+		m, _ := s.image().Member(g.name)
+		p := g.running()
+		if p == nil || s.hasUnknownOrphan(g) {
+			return true
+		}
+		return !p.hasQuorum() || !p.isRegisteredAs(m) || time.Now().Before(p.dialled)
+	}
+	if lies || s.stream.Replicas < 3 || s.stream.MinInsync < 2 || s.hasCounted(newCard) || !s.isInSync() || slices.ContainsFunc(s.gateways, isAway) {
+		return nil
+	}
+	g.crash(true)
+	time.Sleep(2 * time.Second) // until it is fenced
+	if s.isInISR(g) {
+		return g.boot // it has become the last in-sync replica: with a new card, only an operator could elect a leader
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g.card, g.lastImage = vfstest.NewPowerCut(), metadata.NewImage()
+	g.logs++
+	return g.boot
+}
+
+// rot damages a block of a packed file on the first gateway's disk. The others keep their copies.
+func (s *site) rot(*gateway) func() {
+	_, lies := s.intervals[lyingCard]
+	_, replaces := s.intervals[newCard]
+	if lies || replaces || s.stream.MinInsync < 2 || s.stream.Acks != metadata.AcksAll || !s.isInSync() {
+		return nil
+	}
+	s.mu.Lock()
+	disk := s.gateways[0].card
+	s.mu.Unlock()
+	names, _ := disk.List("store/segments")
+	if names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".pack") }); len(names) == 0 {
+		return nil
+	}
+	f, err := disk.Open("store/segments/" + names[s.pick(len(names))])
+	if err != nil {
+		return nil // it was removed meanwhile
+	}
+	defer f.Close()
+	size, _ := f.Size()
+	if _, err := f.WriteAt([]byte("rot"), int64(s.pick(int(size)-3))); err != nil || f.Sync() != nil {
+		return nil
+	}
+	return func() {}
+}
+
+// isInSync reports whether each partition has a leader, and all its replicas are in sync.
+func (s *site) isInSync() bool {
+	for _, stream := range s.image().Streams {
+		for _, p := range stream.Partitions {
+			if p.Leader == metadata.NoNode || len(p.ISR) < len(p.Replicas) || len(p.Adding)+len(p.Removing) > 0 {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+func (s *site) isInISR(g *gateway) bool {
+	image := s.image()
+	m, _ := image.Member(g.name)
+	for _, stream := range image.Streams {
+		if slices.ContainsFunc(stream.Partitions, func(p metadata.PartitionState) bool { return p.InISR(m.ID) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// cut cuts the connections between g and others.
+func (s *site) cut(g *gateway, others ...*gateway) func() {
+	set := func(isCut bool) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for _, o := range others {
+			g.cut[o] = isCut && o != g
+		}
+	}
+	set(true)
+	return func() { set(false) }
+}
+
+// cutUplinks begins an outage, and returns the function that ends it. An uplink stays down until all of its outages have ended:
+// the faults that change a topic rely on that.
+func (s *site) cutUplinks(gateways ...*gateway) func() {
+	add := func(outages int) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for _, g := range gateways {
+			g.outages += outages
+		}
+	}
+	add(1)
+	for _, g := range gateways {
+		if p := g.running(); p != nil {
+			p.closeUplinks()
+		}
+	}
+	return func() { add(-1) }
+}
+
+func (g *gateway) breakFlash(rule vfstest.Rule) func() {
+	p := g.running()
+	if p == nil {
+		return nil
+	}
+	rule.Path = "0*" // segments and packed files
+	p.flash.Inject(rule)
+	return p.flash.Clear
+}
+
+func (s *site) moveLeader(g *gateway) func() {
+	id, image := s.anyPartition(), s.image()
+	m, _ := image.Member(g.name)
+	s.commit(metadata.Change{Elect: &metadata.Elect{Partition: id, Node: m.ID, PartitionEpoch: image.Partition(id).PartitionEpoch}})
+	return func() {}
+}
+
+// loseCentre has the centre lose all records while the uplinks are down. Soon after the gateways have noticed it, the uplinks
+// fail again. Retention must keep the records meanwhile.
+func (s *site) loseCentre(*gateway) func() {
+	reconnect := s.cutUplinks(s.gateways...)
+	time.Sleep(time.Second) // requests in flight arrive
+	lost := s.centre.read(s.stream.Name)
+	s.ledger.mu.Lock()
+	for _, r := range lost {
+		s.ledger.records[indexOf(r.Value)].lostUpstream = true
+	}
+	s.ledger.mu.Unlock()
+	s.centre.recreate(s.stream.Name)
+	reconnect()
+	time.Sleep(s.upTo(2 * time.Second))
+	return s.cutUplinks(s.gateways...)
+}

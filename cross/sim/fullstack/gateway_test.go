@@ -1,0 +1,355 @@
+package fullstack
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"math"
+	"net"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	centre "cistern/agent/uplink"
+	"cistern/bridge/downlink"
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/kafka"
+	"cistern/bridge/mqtt"
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/forward"
+	"cistern/segstore/ingest"
+	"cistern/segstore/replica"
+	"cistern/segstore/replica/repair"
+	"cistern/segstore/replica/sitelog"
+	"cistern/segstore/table"
+	"cistern/segstore/vfs"
+	"cistern/segstore/vfs/vfstest"
+)
+
+// gateway has the state that outlives a process. site.mu guards it.
+type gateway struct {
+	s    *site
+	name string
+
+	process   *process          // nil while it is down
+	card      *vfstest.PowerCut // of the running process, or for the next one
+	logs      int               // counts new cards
+	starts    uint64
+	lastImage *metadata.Image
+	cut       map[*gateway]bool
+	outages   int // of the uplink, in progress
+}
+
+func newGateway(s *site, name string) *gateway {
+	return &gateway{s: s, name: name, card: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}}
+}
+
+// running returns the gateway's process, nil if it is down.
+func (g *gateway) running() *process {
+	g.s.mu.Lock()
+	defer g.s.mu.Unlock()
+	return g.process
+}
+
+// process has the parts of a gateway, connected as in package agent.
+type process struct {
+	s    *site
+	g    *gateway
+	ctx  context.Context
+	stop context.CancelFunc
+	log  *slog.Logger
+
+	isStopping    atomic.Bool                   // it does not register any more
+	ended         chan struct{}                 // closed when its store is closed
+	markedOrphans map[metadata.PartitionID]bool // only follow uses it
+
+	flash      *vfstest.Faulty
+	duringSync atomic.Pointer[func()] // is called once, in the next flush
+	store      *segstore.Store
+	replicas   *replica.Manager
+	forward    *forward.Forwarder
+	ingest     *ingest.Accumulator
+	table      *table.Table
+	cursors    *centre.Cursors
+	orphans    *centre.Orphans
+	drain      *drain.Drainer
+	logs       *sitelog.Logs // nil without commands, like the next three
+	sessions   *table.Table
+	mqtt       *mqtt.Server
+	downlink   *downlink.Downlink
+	parts      []func(context.Context) error
+
+	storeID  string
+	start    uint64
+	booted   time.Time
+	dialled  time.Time // its first requests to other gateways wait until then
+	lastStop *metadata.Image
+	lost     []metadata.PartitionID // partitions with lost records that the site does not know yet
+
+	mu       sync.Mutex
+	image    *metadata.Image
+	watchers []chan struct{}
+	arrivals map[*gateway]time.Time
+	uplinks  []net.Conn
+}
+
+// boot starts a process on the gateway's card, unless one runs.
+func (g *gateway) boot() {
+	s := g.s
+	s.mu.Lock()
+	if g.process != nil {
+		s.mu.Unlock()
+		return
+	}
+	g.starts++
+	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), flash: vfstest.NewFaulty(g.card), storeID: fmt.Sprint(g.name, g.logs), start: g.starts,
+		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{},
+		ended: make(chan struct{}), markedOrphans: map[metadata.PartitionID]bool{}}
+	s.mu.Unlock()
+	p.ctx, p.stop = context.WithCancel(context.Background())
+	p.booted, p.dialled = time.Now(), time.Now().Add(s.upTo(2500*time.Millisecond))
+	p.log.Info("boots")
+	p.openStore()
+	p.openReplicas()
+	sink := p.openDrain()
+	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.orphans.Run}
+	if !s.isStandalone {
+		p.parts = append(p.parts, p.follow)
+	}
+	if s.hasCommands {
+		p.parts = append(p.parts, p.openDownlink(sink)...)
+	}
+	s.mu.Lock()
+	g.process = p
+	s.mu.Unlock()
+	s.running.Go(p.run)
+}
+
+func (p *process) must(err error) {
+	if err != nil && p.ctx.Err() == nil {
+		p.s.t.Errorf("gateway %s: %v", p.g.name, err)
+	}
+}
+
+func (p *process) openStore() {
+	var err error
+	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: watchedFlash{p.flash, p}, MaxBytes: p.s.flash, SegmentBytes: segstore.SegmentBytesMin,
+		Clock: segstore.Clock{Sleep: func(time.Duration) {}}, Logger: p.log})
+	if err != nil {
+		panic(fmt.Sprintf("%s, gateway %s: %v", p.s.stream.Name, p.g.name, err))
+	}
+	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsOfGateway(id.Stream) })
+	if _, lies := p.s.intervals[lyingCard]; len(p.lost) > 0 && !lies && !p.s.hasCounted(bitRot) {
+		p.s.t.Errorf("gateway %s has lost confirmed records of %v, although its card has kept all synced writes", p.g.name, p.lost)
+	}
+}
+
+func (p *process) openReplicas() {
+	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, IsAlone: p.s.isStandalone, Logger: p.log})
+	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: p.minInsync,
+		IsAlone: p.s.isStandalone, Logger: p.log})
+	if p.s.isStandalone {
+		p.openStandalone()
+	}
+	p.ingest = ingest.New(ingest.Config{Store: p.store, Journal: p.forward, Logger: p.log})
+	p.table = table.New(table.Config{Name: tableName, Store: p.store, Records: p.ingest, Replicas: p.replicas, Logger: p.log})
+}
+
+// latestImage returns the metadata of the last stop until the process has newer ones.
+func (p *process) latestImage() *metadata.Image {
+	if image := p.Image(); image.Index >= p.lastStop.Index {
+		return image
+	}
+	return p.lastStop
+}
+
+func (p *process) minInsync(id metadata.PartitionID) int {
+	if metadata.IsTable(id.Stream) {
+		return metadata.DefaultMinInsync(len(p.s.gateways))
+	}
+	if id.Stream == strictStream {
+		return len(p.s.gateways)
+	}
+	return p.s.stream.MinInsync
+}
+
+func (p *process) centreLogin() kafka.Config {
+	return kafka.Config{Brokers: p.s.centre.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialCentre}
+}
+
+// batchBytes returns the size of the process's merged batches. It differs between gateways and between their starts, so
+// that a drainer cuts its batches in other places than the one before it.
+func (p *process) batchBytes() int {
+	sizes := []int{math.MaxInt32, 200, 500}
+	return sizes[(slices.Index(p.s.gateways, p.g)+int(p.start))%len(sizes)]
+}
+
+func (p *process) openDrain() *kafkasink.Sink {
+	sink, err := kafkasink.New(kafkasink.Config{Client: p.centreLogin(), Site: "site", Logger: p.log})
+	p.must(err)
+	cursors := centre.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, IsAlone: p.s.isStandalone, Logger: p.log,
+		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
+		Add:      func(log drain.Log, tenure drain.Tenure) error { return p.drain.Add(log, tenure) },
+		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
+	p.cursors = centre.NewCursors(cursors)
+	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
+		OnUnproven:  p.noteUnproven,
+		AwaitsOlder: func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
+		OnCursor:    func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
+	for _, log := range p.store.Logs() {
+		if c, _ := p.store.Stream(log.Partition().Stream); c.Drains() {
+			p.must(centre.RestoreReleased(p.store, log))
+		}
+	}
+	if p.s.isStandalone {
+		p.must(p.store.SetWithoutReplicas())
+	}
+	p.orphans = centre.NewOrphans(centre.OrphansConfig{CursorsConfig: cursors, Cursors: p.cursors, Drain: p.drain, DrainOf: p.drainOf})
+	p.must(p.orphans.Update(p.ctx))
+	return sink
+}
+
+// drainOf stands in for gossip.
+func (p *process) drainOf(n metadata.NodeID) (uplink string, isStopped bool) {
+	m, isMember := p.Image().Members[n]
+	if !isMember {
+		return drain.UplinkDown, false
+	}
+	g := p.s.gatewayOf(m)
+	p.s.mu.Lock()
+	defer p.s.mu.Unlock()
+	if g.process == nil || g.outages > 0 {
+		return drain.UplinkDown, false
+	}
+	return drain.UplinkUp, false
+}
+
+// run runs all parts until the process ends.
+func (p *process) run() {
+	var parts sync.WaitGroup
+	for _, part := range p.parts {
+		parts.Go(func() { p.must(part(p.ctx)) })
+	}
+	parts.Wait()
+	p.ingest.Close()
+	_ = p.store.Close() // after a crash its card has no power
+	close(p.ended)
+}
+
+// follow registers the process, and applies the site's metadata.
+func (p *process) follow(ctx context.Context) error {
+	changed, _ := p.Watch()
+	var node metadata.NodeID
+	var incarnation, storeIncarnation uint64
+	saved := metadata.NewImage()
+	for before := p.Image(); ctx.Err() == nil; {
+		p.receive(p.s.image())
+		image := p.Image()
+		if err := p.replicas.Apply(image); err != nil {
+			p.log.Warn("a replica can't be opened", "error", err)
+		}
+		p.markOrphans()
+		p.cursors.UpdateReleased(before, image)
+		if image != before {
+			_ = centre.SaveCursors(p.store, p.g.name, saved, image) // after an error the values go with a later commit
+			saved = image
+		}
+		before = image
+		m, r := image.Members[node], p.registration()
+		isDue := r.StoreIncarnation != storeIncarnation || m.Incarnation > incarnation || m.Incarnation == incarnation && m.Fenced
+		isAble := !p.store.Stats().Latched && !p.isStopping.Load()
+		if isDue && isAble && image.Index > 0 {
+			if result, err := p.register(ctx, r); err == nil {
+				node, incarnation, storeIncarnation = result.Node, result.Incarnation, r.StoreIncarnation
+				continue
+			}
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-time.After(500 * time.Millisecond):
+		}
+	}
+	return nil
+}
+
+func (p *process) registration() metadata.Register {
+	return metadata.Register{Name: p.g.name, Address: p.g.name, Weight: 1, StoreID: p.storeID, StoreIncarnation: p.start*metadata.StartStep + uint64(p.store.Stats().Latches)}
+}
+
+func (p *process) isRegisteredAs(m metadata.Member) bool {
+	r := p.registration()
+	return m.StoreID == r.StoreID && m.StoreIncarnation == r.StoreIncarnation
+}
+
+func (p *process) register(ctx context.Context, r metadata.Register) (metadata.Result, error) {
+	r.Unclean = len(p.lost) > 0
+	result, err := p.order(ctx, metadata.Change{Register: &r})
+	if err == nil && r.Unclean {
+		p.s.count("unclean starts")
+		if err = repair.MarkMissing(p.store, p.lost); err == nil {
+			p.lost, err = nil, p.store.ForgetUnclean()
+		}
+	}
+	if err == nil {
+		_ = p.replicas.Registered(result.Node, result.Incarnation) // follow repeats Apply
+	}
+	return result, err
+}
+
+// crash ends the gateway's process, if it runs.
+func (g *gateway) crash(isPowerCut bool) bool {
+	p := g.running()
+	return p != nil && p.crash(isPowerCut)
+}
+
+// crash ends the process at once: its goroutines reach neither flash nor the network from now on. A power cut may lose writes
+// that were not synced.
+func (p *process) crash(isPowerCut bool) bool {
+	p.log.Info("dies", "power_cut", isPowerCut)
+	tear := vfstest.Tear{Unsynced: vfstest.Kept}
+	if isPowerCut {
+		tear.Unsynced = vfstest.Mixed
+	}
+	image, g := p.latestImage(), p.g
+	p.s.mu.Lock()
+	isRunning := g.process == p
+	if isRunning {
+		g.card.CutAfter(0)
+		g.process, g.card, g.lastImage = nil, g.card.Crash(p.s.rng.Uint64(), tear), image
+	}
+	p.s.mu.Unlock()
+	p.stop()
+	p.closeUplinks()
+	return isRunning
+}
+
+// watchedFlash calls process.duringSync.
+type watchedFlash struct {
+	vfs.FS
+	p *process
+}
+
+func (w watchedFlash) Open(name string) (vfs.File, error) {
+	f, err := w.FS.Open(name)
+	return watchedFile{f, w.p}, err
+}
+
+type watchedFile struct {
+	vfs.File
+	p *process
+}
+
+func (f watchedFile) Sync() error {
+	if do := f.p.duringSync.Swap(nil); do != nil {
+		runtime.Gosched() // followers may fetch the commit
+		(*do)()
+	}
+	return f.File.Sync()
+}

@@ -1,0 +1,239 @@
+package fullstack
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"cistern/cross/internal/guarantees"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/vfs/vfstest"
+)
+
+// Bounds of a site that has lost a minority of its gateways for good.
+const (
+	ackWithin = 40 * time.Second // from the start of the remaining gateways; a stalled leader is avoided for stallsFor
+	// promptAck bounds an acknowledgment beside a stuck partition: a commit window, ingest's wait for a late partition, and the
+	// slowest messages to the leader, its followers and back.
+	promptAck = time.Second
+)
+
+// strictStream needs every gateway for an acknowledgment, so it is stuck when one is dead.
+const strictStream = "strict"
+
+func (s *site) strictConfig() metadata.StreamConfig {
+	c := metadata.DefaultStreamConfig(strictStream)
+	c.Partitions, c.Replicas, c.MinInsync, c.SiteOnly = int32(len(s.gateways)), len(s.gateways), len(s.gateways), true
+	c.CommitWindow, c.RetentionTime = s.stream.CommitWindow, time.Second
+	return c
+}
+
+// checkLiveness lets as many gateways die as the site should survive, in whatever state the faults have left it. Some only lose
+// their disk, and keep running. The others have to acknowledge and drain without them.
+func (s *site) checkLiveness(ctx context.Context) {
+	dead := s.shuffled()[:(len(s.gateways)-1)/2]
+	if len(s.gateways) == 2 { // the other one has no majority, but parks
+		dead = s.shuffled()[:1]
+	}
+	if s.pick(2) == 0 {
+		s.shutDownAll()
+	}
+	for _, g := range dead {
+		if g.running() == nil || s.pick(2) == 0 {
+			g.crash(true)
+			continue
+		}
+		s.count("gateways that stay up with a failed disk")
+		defer g.breakFlash(vfstest.Rule{Op: vfstest.OpWrite})()
+	}
+	live := slices.DeleteFunc(slices.Clone(s.gateways), func(g *gateway) bool { return slices.Contains(dead, g) })
+	for _, g := range live {
+		g.boot()
+	}
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	if s.hasStrictStream {
+		s.running.Go(func() { s.publishStrict(ctx, live) })
+	}
+	time.Sleep(time.Second) // the last requests of the dead gateways arrive
+	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead) })
+	probes, err := s.probe(live, due, s.ackWithin())
+	if err == nil && len(s.gateways) != 2 {
+		err = s.awaitUpstream(probes)
+	}
+	if err == nil && s.hasStrictStream {
+		err = s.checkPromptness(live, due)
+	}
+	if err != nil {
+		s.t.Errorf("%v are dead: %v; %+v", dead, err, s.image().Streams[s.stream.Name].Partitions)
+		for _, g := range live {
+			for _, v := range g.running().replicas.Views() {
+				s.log.Info("replica after a failed check", "gateway", g.name, "view", fmt.Sprintf("%+v", v))
+			}
+		}
+	}
+}
+
+func (g *gateway) String() string { return g.name }
+
+func (s *site) shuffled() []*gateway {
+	all := slices.Clone(s.gateways)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.rng.Shuffle(len(all), func(i, k int) { all[i], all[k] = all[k], all[i] })
+	return all
+}
+
+func (s *site) ackWithin() time.Duration {
+	if s.flash <= 1<<20 { // a full disk rejects records until its backlog is freed
+		return s.settleWithin
+	}
+	return ackWithin
+}
+
+// mustSurvive reports whether a partition has to work without the dead gateways. That is always so if each record is
+// acknowledged on more gateways than are dead, unless another disk has failed too.
+func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
+	isRedundant := s.stream.MinInsync > len(dead) && s.stream.Acks == metadata.AcksAll
+	hasFailedDisk := s.hasCounted(lyingCard) || s.hasCounted(newCard) || s.hasCounted(bitRot)
+	if len(s.gateways) == 2 || isRedundant && !hasFailedDisk {
+		return true
+	}
+	image := s.image()
+	p := image.Partition(id)
+	isComplete := func(n metadata.NodeID) bool { return !slices.Contains(dead, s.gatewayOf(image.Members[n])) }
+	if slices.ContainsFunc(slices.Concat(p.ISR, p.ELR), isComplete) {
+		return true
+	}
+	s.count("partitions whose only complete replicas are dead")
+	return false
+}
+
+// probe publishes a record to each partition at each gateway, again after errors, and returns the acknowledged ones.
+func (s *site) probe(gateways []*gateway, partitions []metadata.PartitionID, within time.Duration) (acked []int, err error) {
+	limit := time.After(within)
+	for _, g := range gateways {
+		for _, id := range partitions {
+			for {
+				p, done := g.running(), make(completion, 1)
+				r, n := s.ledger.add(fmt.Sprint("probe at ", g.name), id)
+				if err := p.ingest.Append(p.ctx, id, r, done, 0); err != nil {
+					done <- err
+				}
+				select {
+				case err = <-done:
+				case <-limit:
+					return nil, fmt.Errorf("gateway %s acknowledges nothing for %s within %s: %v, %+v", g.name, id, within, err, p.forward.Status().Partitions)
+				}
+				if err == nil {
+					p.confirm(n, metadata.AcksNone)
+					acked = append(acked, n)
+					break
+				}
+				time.Sleep(time.Second)
+			}
+		}
+	}
+	return acked, nil
+}
+
+// completion implements ingest.Completion for one record.
+type completion chan error
+
+func (c completion) Flush() {}
+
+func (c completion) Complete(_ uint64, _ int64, err error) bool {
+	c <- err
+	return false
+}
+
+// awaitUpstream waits until the probes are drained.
+func (s *site) awaitUpstream(probes []int) error {
+	for limit := time.Now().Add(s.settleWithin); len(probes) > 0; time.Sleep(2 * time.Second) {
+		if time.Now().After(limit) {
+			if s.stream.Acks != metadata.AcksAll && !s.isAnyStored(probes) && s.accept(guarantees.WeakAcks) {
+				return nil // a change of leader has truncated them
+			}
+			return fmt.Errorf("the records %v are not drained within %s", probes, s.settleWithin)
+		}
+		for _, r := range s.centre.read(s.stream.Name) {
+			probes = slices.DeleteFunc(probes, func(n int) bool { return n == indexOf(r.Value) })
+		}
+	}
+	return nil
+}
+
+// isAnyStored reports whether a running gateway has one of these records, or can't read its disk.
+func (s *site) isAnyStored(records []int) bool {
+	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
+		p := g.running()
+		if p == nil {
+			return false
+		}
+		stored, ok := p.storedRecords()
+		return !ok || slices.ContainsFunc(records, func(n int) bool { return stored[n] })
+	})
+}
+
+// publishStrict publishes to all partitions of the strict stream, until ctx ends.
+func (s *site) publishStrict(ctx context.Context, gateways []*gateway) {
+	for n := 0; retry.Sleep(ctx, s.upTo(200*time.Millisecond)) == nil; n++ {
+		if p := gateways[s.pick(len(gateways))].running(); p != nil {
+			id := metadata.PartitionID{Stream: strictStream, Partition: int32(s.pick(len(s.gateways)))}
+			_ = p.ingest.Append(ctx, id, &batch.Record{Value: []byte(strconv.Itoa(n))}, nil, 0) // its memory may be full
+		}
+	}
+}
+
+// checkPromptness checks that the stuck stream delays no other. A single record may meet a change of its leader.
+func (s *site) checkPromptness(gateways []*gateway, partitions []metadata.PartitionID) error {
+	const rounds, maxSlow = 8, 2
+	var slow []time.Duration
+	for range rounds {
+		for _, id := range partitions {
+			began := time.Now()
+			if _, err := s.probe([]*gateway{gateways[s.pick(len(gateways))]}, []metadata.PartitionID{id}, s.ackWithin()); err != nil {
+				return err
+			}
+			if took := time.Since(began); took > promptAck {
+				slow = append(slow, took)
+			}
+		}
+		time.Sleep(500 * time.Millisecond)
+	}
+	if len(slow) > maxSlow {
+		return fmt.Errorf("beside a stuck stream, acknowledgments took %v", slow)
+	}
+	s.count("runs with a stuck stream")
+	return nil
+}
+
+// shutDownAll stops all gateways cleanly, in random order. Their next start begins a new era.
+func (s *site) shutDownAll() {
+	for _, g := range s.shuffled() {
+		g.shutDown()
+		time.Sleep(s.upTo(2 * time.Second))
+	}
+	s.beginEra()
+}
+
+// shutDown stops the gateway's process as the agent does: it commits, hands over its partitions, and closes its journal.
+func (g *gateway) shutDown() {
+	p := g.running()
+	if p == nil {
+		return
+	}
+	p.log.Info("stops")
+	p.isStopping.Store(true)
+	p.ingest.Close()
+	if node, incarnation := p.replicas.Self(); incarnation > 0 && p.hasQuorum() {
+		_, _ = p.Propose(p.ctx, metadata.Change{Fence: &metadata.Fence{Node: node, Incarnation: incarnation}}) // as in agent/site
+	}
+	p.stop()
+	<-p.ended
+	p.crash(true)
+}

@@ -1,0 +1,130 @@
+package fullstack
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/cross/internal/guarantees"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/ingest"
+	"cistern/segstore/ingest/ingesttest"
+	"cistern/segstore/replica"
+)
+
+const (
+	standalone        = "standalone " // begins the origin of records from before the site
+	backlogReplicated = "backlogs from before the site that were replicated before the faults"
+)
+
+// bringBacklog gives a gateway that has not started yet an orphaned log with acknowledged records, as if it had been standalone.
+func (g *gateway) bringBacklog() {
+	s := g.s
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.card, MaxBytes: s.flash, SegmentBytes: segstore.SegmentBytesMin})
+	if err == nil {
+		err = store.PutStream(s.stream)
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	records := ingest.New(ingest.Config{Store: store, Logger: s.log})
+	for range 1 + s.pick(20) {
+		id := s.anyPartition()
+		r, n := s.ledger.add(standalone+g.name, id)
+		err = cmp.Or(err, ingesttest.Append(s.t.Context(), records, id, *r))
+		s.ledger.records[n].isConfirmed, s.ledger.records[n].to = true, time.Now()
+	}
+	records.Close()
+	_, orphanErr := replica.FreeName(store, s.stream.Name)
+	if err = cmp.Or(err, orphanErr, store.Close()); err != nil {
+		s.t.Fatal(err)
+	}
+	s.count("backlogs from before the site")
+}
+
+// joinWithBacklog lets the last gateway join with a backlog, during an outage that lasts into the faults. It returns the step that
+// follows the start of the site. That either waits until the backlog is replicated, or kills the gateway while it is adopted.
+func (s *site) joinWithBacklog() (next func()) {
+	g := s.gateways[len(s.gateways)-1]
+	g.bringBacklog()
+	endOutage, endOwnOutage := s.cutUplinks(s.gateways[:len(s.gateways)-1]...), s.cutUplinks(g)
+	return func() {
+		if s.pick(2) == 0 {
+			time.Sleep(s.upTo(time.Second))
+			g.crash(true)
+			g.boot()
+		} else {
+			for !s.isBacklogReplicated() {
+				time.Sleep(faultStep)
+			}
+			s.count(backlogReplicated)
+		}
+		outage := s.upTo(s.faultTime / 2)
+		time.AfterFunc(outage, endOutage)
+		time.AfterFunc(outage+3*time.Second, endOwnOutage) // the others could drain newer records first
+	}
+}
+
+func (s *site) isBacklogReplicated() bool {
+	for name, stream := range s.image().Streams {
+		lacksCopies := func(p metadata.PartitionState) bool { return len(p.ISR) < s.stream.Replicas }
+		if metadata.IsAdopted(name) {
+			return !slices.ContainsFunc(stream.Partitions, lacksCopies)
+		}
+	}
+	return false
+}
+
+// hasUnknownOrphan reports whether a running gateway has an orphaned stream that the site has not adopted.
+func (s *site) hasUnknownOrphan(g *gateway) bool {
+	return slices.ContainsFunc(g.running().store.Streams(), func(c metadata.StreamConfig) bool {
+		return metadata.IsForeign(c.Name) && s.image().Streams[c.Name] == nil
+	})
+}
+
+// checkBacklogFirst checks that a replicated backlog from before the site is upstream ahead of the site's own records. The ledger is
+// locked.
+func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
+	if !s.hasCounted(backlogReplicated) {
+		return
+	}
+	hasNewer := map[int32]bool{}
+	for _, r := range arrived {
+		n := indexOf(r.Value)
+		switch from := &s.ledger.records[n]; {
+		case !strings.HasPrefix(from.origin, standalone):
+			hasNewer[r.Partition] = true
+		case hasNewer[r.Partition] && !(from.lostUpstream && s.accept(guarantees.ResentOrder)):
+			s.t.Errorf("record %d from before the site is in partition %d at offset %d, behind newer ones", n, r.Partition, r.Offset)
+			return
+		}
+	}
+}
+
+// whyOrphansStay returns an error while a gateway has an adopted stream that the site has deleted, or whose records have expired
+// on all gateways. An idle gateway keeps expired records until their segment is sealed.
+func (s *site) whyOrphansStay() error {
+	var errs []error
+	isKept := false
+	for _, g := range s.gateways {
+		for _, log := range g.running().store.Logs() {
+			id := log.Partition()
+			if !metadata.IsAdopted(id.Stream) {
+				continue
+			}
+			state := s.image().Partition(id)
+			isKept = isKept || state != nil && log.StartOffset() < log.EndOffset()
+			errs = append(errs, fmt.Errorf("gateway %s still has %s, from offset %d to %d; the site has %+v", g.name, id, log.StartOffset(), log.EndOffset(), state))
+		}
+	}
+	if isKept {
+		return nil
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,175 @@
+package fullstack
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+)
+
+const (
+	proposeTimeout = 2 * time.Second
+	controlEvery   = 200 * time.Millisecond
+	rebalanceAfter = 5 * time.Second
+	// stallsFor is how long a gateway that can't lead is not elected again. On real sites that is RebalanceAfter. A drain
+	// needs one leader for drain.QuietTime to pass a gap.
+	stallsFor = 2 * drain.QuietTime
+)
+
+// quorum stands for raft: it applies all changes in one order.
+type quorum struct {
+	mu    sync.Mutex
+	image *metadata.Image
+}
+
+func (s *site) image() *metadata.Image {
+	s.quorum.mu.Lock()
+	defer s.quorum.mu.Unlock()
+	return s.quorum.image
+}
+
+// commit applies a change. Each gateway gets the new metadata after a delay of its own.
+func (s *site) commit(c metadata.Change) metadata.Result {
+	if s.isStandalone {
+		return metadata.Result{} // it has no elections, eras or registrations
+	}
+	s.quorum.mu.Lock()
+	before := s.quorum.image
+	after, r := controller.Apply(before, before.Index+1, c)
+	s.quorum.image = after
+	s.quorum.mu.Unlock()
+	if err := errors.Join(controller.ValidateImage(after), controller.ValidateStep(before, after)); err != nil {
+		s.t.Errorf("%+v: %v", c, err)
+	}
+	for _, g := range s.gateways {
+		if p := g.running(); p != nil {
+			time.AfterFunc(s.upTo(3*s.delay), func() { p.receive(after) })
+		}
+	}
+	s.watchLies(after)
+	return r
+}
+
+// control runs the failure detector and the controller.
+func (s *site) control(ctx context.Context) {
+	policy := controller.DefaultPolicy()
+	policy.FenceAfter, policy.RegisterWithin, policy.RebalanceAfter, policy.ReplaceAfter = time.Second, 2*time.Second, rebalanceAfter, 8*time.Second
+	policy.DrainAfter, policy.DrainBackAfter = 2*time.Second, 3*time.Second
+	live := make([]controller.Liveness, len(s.gateways))
+	for retry.Sleep(ctx, controlEvery) == nil {
+		hasMajority := false
+		for i, g := range s.gateways {
+			live[i] = g.liveness(live[i])
+			hasMajority = hasMajority || live[i].Alive
+		}
+		if !hasMajority {
+			continue
+		}
+		for _, c := range controller.Decide(time.Now(), s.image(), live, policy) {
+			s.commit(c)
+		}
+	}
+}
+
+// liveness returns the gateway's state for the controller. before is the state of controlEvery ago.
+func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
+	p := g.running()
+	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
+	switch {
+	case now.Alive && p.store.WritesFail():
+		now.Disk = controller.DiskFails
+	case now.Alive && p.replicas.IsUnfitToLead(stallsFor):
+		now.Disk = controller.DiskStalls
+	}
+	if now.Alive && p.drain.Status().Uplink.State == drain.UplinkUp {
+		now.Uplink = controller.UplinkUp
+	}
+	if now.Alive == before.Alive && (p == nil || time.Since(p.booted) > controlEvery) {
+		now.For = before.For + controlEvery
+	}
+	if now.Uplink == before.Uplink {
+		now.UplinkFor = before.UplinkFor + controlEvery
+	}
+	if m, ok := g.s.image().Member(g.name); ok && now.Alive && !p.isRegisteredAs(m) {
+		now.Unregistered = before.Unregistered + controlEvery
+	}
+	return now
+}
+
+// hasQuorum reports whether the process is connected to more than half of the gateways, counting its own.
+func (p *process) hasQuorum() bool {
+	n := 0
+	for _, g := range p.s.gateways {
+		if p.reach(g) != nil {
+			n++
+		}
+	}
+	return 2*n > len(p.s.gateways)
+}
+
+// receive gives newer metadata to the process, if it has a quorum.
+func (p *process) receive(image *metadata.Image) {
+	if !p.hasQuorum() {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if image.Index <= p.image.Index {
+		return
+	}
+	p.image = image
+	for _, changed := range p.watchers {
+		retry.Wake(changed)
+	}
+}
+
+// Image, Watch, Leader and Propose implement metadata.Quorum.
+func (p *process) Image() *metadata.Image {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.image
+}
+
+func (p *process) Watch() (<-chan struct{}, func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	changed := make(chan struct{}, 1)
+	p.watchers = append(p.watchers, changed)
+	return changed, func() {}
+}
+
+func (p *process) Leader() (name string, self bool) {
+	if p.hasQuorum() {
+		name = "raft"
+	}
+	return name, false
+}
+
+// Propose implements replica.Controller. After an error the change may have been made.
+func (p *process) Propose(ctx context.Context, c metadata.Change) (r metadata.Result, err error) {
+	if p.hasQuorum() {
+		time.Sleep(p.s.upTo(p.s.delay))
+		r = p.s.commit(c)
+		time.Sleep(p.s.upTo(p.s.delay))
+		if p.hasQuorum() {
+			p.receive(p.s.image())
+			return r, nil
+		}
+	}
+	_ = retry.Sleep(ctx, proposeTimeout)
+	return metadata.Result{}, errors.New("no answer from the quorum")
+}
+
+// order is Propose with an error for a change that was refused.
+func (p *process) order(ctx context.Context, c metadata.Change) (metadata.Result, error) {
+	r, err := p.Propose(ctx, c)
+	if err == nil {
+		err = r.Err()
+	}
+	return r, err
+}

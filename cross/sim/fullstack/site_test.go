@@ -1,0 +1,247 @@
+package fullstack
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore/table"
+)
+
+const tableName = "values"
+
+// options are the conditions of a run. They follow from the seed.
+type options struct {
+	gateways        int
+	stream          metadata.StreamConfig
+	flash           int64         // bytes of each card
+	delay           time.Duration // of a message, at most
+	hasCommands     bool
+	isStandalone    bool // the only gateway has no [site]
+	hasStrictStream bool
+	hasBacklog      bool // a gateway brings one into the site
+	faultTime       time.Duration
+	intervals       map[string]time.Duration // between faults of a kind, average; kinds without one never occur
+
+	settleWithin time.Duration // from the end of the faults until all records are at the centre
+}
+
+func randomOptions(seed uint64) options {
+	r := rand.New(rand.NewPCG(seed, 0x5ea3))
+	ms := func(low, high int) time.Duration { return time.Duration(low+r.IntN(high-low+1)) * time.Millisecond }
+	c := metadata.DefaultStreamConfig(fmt.Sprint("seed-", seed)) // a failed assertion names the stream
+	c.Codec = metadata.CodecNone                                 // encoders are pooled, and can't be used in another bubble
+	c.Partitions, c.Replicas, c.MinInsync = 1+r.Int32N(2), 3, 2
+	c.CommitWindow, c.RetentionTime = ms(0, 40), ms(1000, 20000)
+	o := options{gateways: 3 + r.IntN(2), flash: 64 << 20, delay: ms(1, 60), faultTime: ms(15000, 30000), intervals: map[string]time.Duration{}}
+	o.settleWithin = 3 * time.Minute
+	switch r.IntN(8) {
+	case 0:
+		c.MinInsync = 1
+	case 1:
+		c.Replicas, c.MinInsync = 2, 1+r.IntN(2)
+	case 2:
+		c.Acks = metadata.AcksLeader
+	case 3: // a full gateway frees a former replica by the site's cursors, which are written after ten minutes at the latest
+		o.flash, o.settleWithin = 1<<20, 11*time.Minute
+	}
+	for _, f := range faults {
+		if r.IntN(3) == 0 || slices.Contains(strings.Split(os.Getenv("CISTERN_SIM_FAULT"), ","), f.name) {
+			o.intervals[f.name] = ms(3000, 15000)
+		}
+	}
+	o.hasCommands = o.flash > 1<<20 && r.IntN(2) == 0 // a small disk deletes local messages that wait
+	if o.hasCommands {
+		// Each ledger waits two minutes for the claim of a dead gateway, and a gateway whose disk has failed takes the
+		// ledger back two minutes after the repair.
+		o.settleWithin = 5 * time.Minute
+	}
+	if !o.hasCommands && r.IntN(4) > 0 { // the records stay, and most of them only in packed files
+		o.flash, c.RetentionTime = min(o.flash, 2<<20), time.Hour
+		if r.IntN(2) == 0 { // only one disk fails in a run
+			o.intervals[bitRot] = ms(1000, 5000)
+			delete(o.intervals, lyingCard)
+			delete(o.intervals, newCard)
+		}
+	}
+	switch r.IntN(8) {
+	case 0:
+		o.gateways, c.Replicas, c.MinInsync = 1, 1, 1
+	case 1:
+		o.gateways, c.Replicas, c.MinInsync = 2, 2, 1
+	case 2:
+		o.gateways, c.Replicas, c.MinInsync = 5, 5, metadata.DefaultMinInsync(5)
+	}
+	o.hasStrictStream = o.gateways >= 3 && o.flash > 2<<20 && r.IntN(2) == 0
+	o.hasBacklog = r.IntN(3) == 0
+	if o.isStandalone = o.gateways == 1 && r.IntN(3) > 0; o.isStandalone {
+		o.hasBacklog = false
+	}
+	o.stream = c
+	return o
+}
+
+// site is one run.
+type site struct {
+	options
+	t        *testing.T
+	gateways []*gateway
+	quorum   quorum
+	centre   *kafkaCentre
+	ledger   ledger
+	traffic  traffic
+	log      *slog.Logger
+	running  sync.WaitGroup // all goroutines that close waits for
+
+	mu     sync.Mutex // guards the following, and the fields of gateways
+	rng    *rand.Rand
+	counts map[string]int
+	lies   []*lie
+	trace  bytes.Buffer
+}
+
+// run simulates a seed.
+func run(t *testing.T, seed uint64) *site {
+	s := &site{options: randomOptions(seed), t: t, rng: rand.New(rand.NewPCG(seed, 0x51a7e)), counts: map[string]int{}}
+	s.log = slog.New(slog.NewTextHandler(s, nil))
+	ctx, stop := context.WithCancel(t.Context())
+	defer s.close(stop)
+	s.form(ctx)
+
+	clients, stopClients := context.WithCancel(ctx)
+	s.startClients(clients)
+	if s.hasCommands {
+		s.startCommands(ctx, clients)
+	}
+	s.injectFaults()
+	time.AfterFunc(5*time.Second, stopClients)
+	s.checkLiveness(ctx)
+	s.checkSummary()
+	s.repair()
+	stopClients()
+	if err := s.settle(); err != nil {
+		t.Errorf("%s after the last repair: %v", s.settleWithin, err)
+		return s
+	}
+	s.checkReplicas()
+	s.check()
+	s.checkCommandsWork()
+	s.checkCommands()
+	return s
+}
+
+// form starts the centre and the gateways, and makes the streams.
+func (s *site) form(ctx context.Context) {
+	s.centre = newCentre(s)
+	s.quorum.image = metadata.NewImage()
+	s.commit(metadata.Change{Form: &metadata.Form{Site: s.stream.Name}})
+	for n := range s.options.gateways {
+		s.gateways = append(s.gateways, newGateway(s, string(rune('A'+n))))
+	}
+	afterStart := func() {}
+	if s.hasBacklog {
+		afterStart = s.joinWithBacklog()
+	}
+	for _, g := range s.gateways {
+		g.boot()
+	}
+	if s.isStandalone {
+		return
+	}
+	s.running.Go(func() { s.control(ctx) })
+	for len(s.image().Members) < len(s.gateways) {
+		time.Sleep(10 * time.Millisecond)
+	}
+	for _, c := range s.streams() {
+		if r := s.commit(metadata.Change{PutStream: &metadata.PutStream{Config: c}}); r.Err() != nil {
+			s.t.Fatal(r.Err())
+		}
+	}
+	afterStart()
+	time.Sleep(3 * time.Second)
+}
+
+func (s *site) streams() []metadata.StreamConfig {
+	streams := []metadata.StreamConfig{s.stream, table.Stream(tableName)}
+	if s.hasCommands {
+		streams = append(streams, s.commandStreams()...)
+	}
+	if s.hasStrictStream {
+		streams = append(streams, s.strictConfig())
+	}
+	for i := range streams {
+		streams[i].Codec = metadata.CodecNone
+	}
+	return streams
+}
+
+// close ends all goroutines.
+func (s *site) close(stop context.CancelFunc) {
+	stop()
+	for _, g := range s.gateways {
+		g.crash(false)
+	}
+	s.running.Wait()
+	s.centre.cluster.Close()
+	time.Sleep(time.Minute) // requests in flight arrive or time out
+	if s.t.Failed() {
+		// A violation may take thousands of attempts to repeat, so the logs of each are kept.
+		path := filepath.Join(os.TempDir(), "cistern-"+s.stream.Name+".log")
+		if err := os.WriteFile(path, s.trace.Bytes(), 0o644); err != nil {
+			s.t.Error(err)
+		}
+		s.t.Logf("%+v\n%v\nthe gateways' logs are in %s", s.options, s.counts, path)
+	}
+}
+
+// Write adds a line to the trace.
+func (s *site) Write(line []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.trace.Write(line)
+}
+
+func (s *site) count(event string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.counts[event]++
+}
+
+func (s *site) hasCounted(event string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.counts[event] > 0
+}
+
+// pick returns a number below n.
+func (s *site) pick(n int) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.rng.IntN(n)
+}
+
+// upTo returns a duration above 0, and at most d.
+func (s *site) upTo(d time.Duration) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return 1 + time.Duration(s.rng.Int64N(int64(d)))
+}
+
+func (s *site) anyGateway() *gateway { return s.gateways[s.pick(len(s.gateways))] }
+
+func (s *site) partitions() (all []metadata.PartitionID) {
+	for n := range s.stream.Partitions {
+		all = append(all, metadata.PartitionID{Stream: s.stream.Name, Partition: n})
+	}
+	return all
+}

@@ -1,0 +1,26 @@
+package fullstack
+
+import (
+	"slices"
+
+	solo "cistern/gossip/controller/standalone"
+	"cistern/gossip/metadata"
+)
+
+// openStandalone makes the process a standalone gateway, as agent/site does. Its metadata come from its own journal.
+func (p *process) openStandalone() {
+	s := p.s
+	for _, c := range s.streams() {
+		p.must(p.store.PutStream(c))
+	}
+	image := solo.New(solo.Config{Site: s.stream.Name, Name: p.g.name,
+		Streams: slices.DeleteFunc(p.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsOfGateway(c.Name) }),
+		Epoch:   func(id metadata.PartitionID) int32 { return p.store.Log(id).Epoch() },
+	}).Image()
+	p.image, p.lastStop = image, image
+	s.quorum.mu.Lock()
+	s.quorum.image = image
+	s.quorum.mu.Unlock()
+	p.must(p.replicas.Registered(solo.Node, solo.Incarnation))
+	p.must(p.replicas.Apply(image))
+}

@@ -1,0 +1,189 @@
+package fullstack
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing/synctest"
+
+	"cistern/agent/config"
+	"cistern/agent/fleet"
+	agentsite "cistern/agent/site"
+	"cistern/agent/status"
+	centre "cistern/agent/uplink"
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// checkSummary compares the health summary at one gateway with the records on the disks of all running gateways. The gateways
+// have just started to watch, so no warning with a grace period helps the summary.
+func (s *site) checkSummary() {
+	synctest.Wait()
+	observer := s.anyGateway().running()
+	if s.isStandalone { // document describes a site
+		return
+	}
+	if observer == nil || s.stream.Acks != metadata.AcksAll { // weaker acks promise no copies
+		return
+	}
+	own := observer.document()
+	var others []*status.Document
+	counted := own.Durability()
+	for _, g := range s.gateways {
+		if p := observer.reach(g); p != nil && p != observer {
+			others = append(others, p.document())
+			counted.Merge(others[len(others)-1].Durability())
+		}
+	}
+	summary := fleet.SiteView(own, others).Summary.Text
+	copies, seesAll, ok := s.countCopies(observer)
+	if !ok {
+		return
+	}
+	byCopies := map[int][]int{}
+	for n, count := range s.undrained(copies) {
+		byCopies[count] = append(byCopies[count], n)
+	}
+	fewest := slices.Min(append(slices.Collect(maps.Keys(byCopies)), s.stream.Replicas))
+	saysSafe, saysAllThere := strings.Contains(summary, " safe"), strings.HasSuffix(summary, "Nothing is lost.")
+	admitsWorse := strings.Contains(summary, "out of reach") || strings.Contains(summary, "be lost")
+	hidesOneCopy := s.stream.Replicas > 1 && int64(len(byCopies[1])) > counted.OneCopy
+	claimsAll := saysAllThere || seesAll && !admitsWorse
+	switch {
+	case saysSafe && fewest < s.stream.Replicas, claimsAll && fewest == 0:
+		s.t.Errorf("gateway %s says %q, but the records %v have %d copies", observer.g.name, summary, byCopies[fewest], fewest)
+	case seesAll && hidesOneCopy && !admitsWorse:
+		s.t.Errorf("gateway %s says %q, but the records %v have only one copy", observer.g.name, summary, byCopies[1])
+	}
+	if s.t.Failed() {
+		for _, d := range append(others, own) {
+			s.log.Info("status after a failed check", "gateway", d.Gateway.Name, "streams", fmt.Sprintf("%+v", d.Streams))
+		}
+	}
+	s.count(fmt.Sprint("summaries checked, fewest copies of a record: ", fewest))
+	if saysSafe {
+		s.count("summaries that say safe")
+	}
+}
+
+// countCopies returns the number of running gateways that have each acknowledged record. seesAll reports whether the observer
+// is in touch with all of these gateways. ok is false if a disk can't be read now.
+func (s *site) countCopies(observer *process) (copies map[int]int, seesAll, ok bool) {
+	copies, seesAll = map[int]int{}, true
+	s.ledger.mu.Lock()
+	for n, r := range s.ledger.records {
+		if r.isConfirmed {
+			copies[n] = 0
+		}
+	}
+	s.ledger.mu.Unlock()
+	for _, g := range s.gateways {
+		p := g.running()
+		if p == nil {
+			continue
+		}
+		seesAll = seesAll && observer.reach(g) != nil
+		stored, ok := p.storedRecords()
+		if !ok {
+			return nil, false, false
+		}
+		for n := range stored {
+			if _, isAcked := copies[n]; isAcked {
+				copies[n]++
+			}
+		}
+	}
+	return copies, seesAll, true
+}
+
+// storedRecords returns the records in this gateway's replicas, parked logs and orphaned logs. ok is false if a read fails.
+func (p *process) storedRecords() (all map[int]bool, ok bool) {
+	all = map[int]bool{}
+	for _, log := range p.store.Logs() {
+		if metadata.Origin(log.Partition().Stream) != p.s.stream.Name {
+			continue
+		}
+		for at := log.StartOffset(); at < log.EndOffset(); {
+			raw, err := log.ReadPlaced(at, nil, 1<<20)
+			if err != nil {
+				return nil, false
+			}
+			at = batch.EndOffset(raw)
+			for len(raw) > 0 {
+				var one []byte
+				one, raw, err = batch.Next(raw)
+				p.must(err)
+				for r, err := range batch.Records(one, 1<<20) {
+					p.must(err)
+					all[indexOf(r.Value)] = true
+				}
+			}
+		}
+	}
+	return all, true
+}
+
+// undrained returns copies without the records that upstream has acknowledged, or that a disk has lost unnoticed.
+func (s *site) undrained(copies map[int]int) map[int]int {
+	for _, r := range s.centre.read(s.stream.Name) {
+		delete(copies, indexOf(r.Value))
+	}
+	s.ledger.mu.Lock()
+	defer s.ledger.mu.Unlock()
+	maps.DeleteFunc(copies, func(n, _ int) bool {
+		r := &s.ledger.records[n]
+		return r.lostUpstream || s.wasLiedAbout(r.span)
+	})
+	return copies
+}
+
+// wasLiedAbout reports whether a record was under way during the lost writes of a disk. Until that replica has fetched the record
+// again, nobody knows that it lacks it: see "The health summary" in docs/guarantees.md.
+func (s *site) wasLiedAbout(during span) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.lies, func(l *lie) bool { return !during.to.Before(l.flushed) && !during.from.After(l.cut) })
+}
+
+// document returns the part of the gateway's status from which the summary counts copies. Gossip knows the truth at once.
+func (p *process) document() *status.Document {
+	d, image := &status.Document{Gateway: status.Gateway{Name: p.g.name}}, p.latestImage()
+	parked := p.forward.Status().Partitions
+	outbox := centre.New(centre.Config{File: &config.Config{}, Store: p.store, Site: describedSite{image: image}, Replicas: p.replicas, Logger: p.log})
+	outbox.Describe(d)
+	d.Uplink.State = drain.UplinkUp
+	d.Site = &status.Site{Formed: true}
+	d.Site.Quorum.HasQuorum = p.hasQuorum()
+	for _, g := range p.s.gateways {
+		m, _ := image.Member(g.name)
+		member := status.Member{Name: g.name, ID: m.ID, Self: g == p.g, State: status.MemberAlive}
+		if p.reach(g) == nil {
+			member.State = status.MemberDead
+		}
+		d.Site.Members, d.Site.Quorum.Voters = append(d.Site.Members, member), append(d.Site.Quorum.Voters, g.name)
+	}
+	partitions := agentsite.Partitions{Gateway: p.g.name, Store: p.store, Replicas: p.replicas, Expect: len(p.s.gateways), HasUplink: true}
+	partitions.Describe(d, image, parked)
+	var health status.Health
+	new(status.Warner).Warn(&health, d)
+	d.Health = health.Active()
+	return d
+}
+
+// describedSite has the methods of centre.Site that Outbox.Describe calls.
+type describedSite struct {
+	centre.Site
+	image *metadata.Image
+}
+
+func (d describedSite) Image() *metadata.Image { return d.image }
+func (d describedSite) IsOutside() bool        { return false }
+
+func (d describedSite) Streams() (all []metadata.StreamConfig) {
+	for _, s := range d.image.Streams {
+		all = append(all, s.Config)
+	}
+	return all
+}

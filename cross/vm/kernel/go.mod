@@ -1,5 +1,0 @@
-module cistern/cross/vm/kernel
-
-go 1.26.0
-
-require github.com/gokrazy/kernel.rpi v0.0.0-20251127164438-9778ec0261de

@@ -1,0 +1,141 @@
+// Package incident makes log messages count for the health summary. It is for events that leave no state behind from which a
+// warning could be derived: a search that failed, a panic that was recovered.
+//
+// The code that logs such an event adds the attribute of its kind:
+//
+//	log.Warn("the search has failed, so messages may be stored twice", incident.Duplicates.Attr(), "error", err)
+//
+// A gateway's logger passes all messages to a [Recorder], and its status has a warning for each recent kind.
+package incident
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/gossip/base/human"
+)
+
+// Kind is what an event means for an operator.
+type Kind string
+
+// The kinds.
+const (
+	Panic          Kind = "panic"           // a bug that the process has survived
+	DiskDamage     Kind = "disk_damage"     // the data directory lacks something that was written and flushed
+	TornCommit     Kind = "torn_commit"     // the last commit before a crash can't be read
+	Duplicates     Kind = "duplicates"      // records may be stored or drained twice
+	StateLost      Kind = "state_lost"      // sessions, users, retained messages, wills or offsets of groups are missing or old
+	MessagesMissed Kind = "messages_missed" // messages have not reached a subscriber, or this gateway from an external broker
+	TaskFailed     Kind = "task_failed"     // a background task has failed, and no other warning shows that
+)
+
+const (
+	key          = "incident"
+	maxTextBytes = 400
+)
+
+// omitted has the attributes that only the log gets. The status is shown to users who may not see the names and topics of
+// devices, and a stack is too long for it.
+var omitted = []string{key, "client", "group", "holder", "message", "stack"}
+
+// Attr returns the attribute that marks a message as an incident. The message needs the level Warn or Error.
+func (k Kind) Attr() slog.Attr { return slog.String(key, string(k)) }
+
+// Incident sums up the events of one kind since the process started.
+type Incident struct {
+	Kind    Kind    `json:"kind"`
+	Count   int64   `json:"count"`   // of log messages, which may be limited
+	Text    string  `json:"text"`    // the last message, with its attributes
+	Seconds float64 `json:"seconds"` // since then
+
+	at time.Time
+}
+
+// String returns the text, and when and how often it was logged.
+func (i Incident) String() string {
+	return fmt.Sprintf("%s (%s, last %s ago)", i.Text, human.Plural(i.Count, "time"), human.Seconds(i.Seconds))
+}
+
+// Recorder keeps the incidents of a gateway. The zero value is ready.
+type Recorder struct {
+	mu  sync.Mutex
+	all []Incident
+}
+
+// Watch returns a logger that writes to log, and records incidents whatever the level of log.
+func (r *Recorder) Watch(log *slog.Logger) *slog.Logger {
+	return slog.New(slog.NewMultiHandler(log.Handler(), handler{recorder: r}))
+}
+
+// All returns the incidents, in the order of their first event.
+func (r *Recorder) All() []Incident {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := slices.Clone(r.all)
+	for i := range all {
+		all[i].Seconds = time.Since(all[i].at).Seconds()
+	}
+	return all
+}
+
+// Restore adds the incidents of an earlier process, unless this one has had their kind. Their age counts from now.
+func (r *Recorder) Restore(earlier []Incident) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, x := range earlier {
+		if !slices.ContainsFunc(r.all, func(known Incident) bool { return known.Kind == x.Kind }) {
+			x.at = time.Now()
+			r.all = append(r.all, x)
+		}
+	}
+}
+
+// Dismiss forgets the incidents of these kinds.
+func (r *Recorder) Dismiss(kinds ...Kind) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.all = slices.DeleteFunc(r.all, func(x Incident) bool { return slices.Contains(kinds, x.Kind) })
+}
+
+func (r *Recorder) add(kind Kind, text string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	i := slices.IndexFunc(r.all, func(known Incident) bool { return known.Kind == kind })
+	if i < 0 {
+		i, r.all = len(r.all), append(r.all, Incident{})
+	}
+	r.all[i] = Incident{Kind: kind, Count: r.all[i].Count + 1, Text: text, at: time.Now()}
+}
+
+type handler struct {
+	recorder *Recorder
+	attrs    []slog.Attr
+}
+
+func (handler) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelWarn }
+
+func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return handler{h.recorder, slices.Concat(h.attrs, attrs)}
+}
+
+func (h handler) WithGroup(string) slog.Handler { return h }
+
+func (h handler) Handle(_ context.Context, record slog.Record) error {
+	attrs := slices.AppendSeq(slices.Clone(h.attrs), record.Attrs)
+	i := slices.IndexFunc(attrs, func(a slog.Attr) bool { return a.Key == key })
+	if i < 0 {
+		return nil
+	}
+	text := record.Message
+	for _, a := range attrs {
+		if !slices.Contains(omitted, a.Key) {
+			text += "; " + a.String()
+		}
+	}
+	h.recorder.add(Kind(attrs[i].Value.String()), fmt.Sprintf("%.*s", maxTextBytes, text))
+	return nil
+}

@@ -1,0 +1,97 @@
+// Package keyfile reads and writes secret keys as text: one key a line, with a prefix that names its kind, and a
+// checksum.
+package keyfile
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"strings"
+
+	"cistern/gossip/base/sys"
+
+	"cistern/gossip/base/atomicfile"
+)
+
+// Format is the text of one kind of key.
+type Format struct {
+	Name   string // for errors, such as "site key"
+	Prefix string // of the line. It has the version of the format
+	Bytes  int    // length of the key
+}
+
+const (
+	// checkBytes is the length of the checksum behind the key. It detects typing errors.
+	checkBytes = 4
+	// fileBytesMax is more than the size of any key file.
+	fileBytesMax = 4096
+)
+
+// Encode returns the line of a key, without a line break.
+func (f *Format) Encode(key []byte) string {
+	sum := sha256.Sum256(key)
+	return f.Prefix + base64.RawURLEncoding.EncodeToString(append(key[:len(key):len(key)], sum[:checkBytes]...))
+}
+
+// Decode returns the key of a line.
+func (f *Format) Decode(line string) ([]byte, error) {
+	coded, ok := strings.CutPrefix(strings.TrimSpace(line), f.Prefix)
+	if !ok {
+		return nil, fmt.Errorf("not a %s: it has to begin with %q", f.Name, f.Prefix)
+	}
+	b, err := base64.RawURLEncoding.DecodeString(coded)
+	if err != nil || len(b) != f.Bytes+checkBytes {
+		return nil, fmt.Errorf("not a %s: it has been cut or changed; copy the whole line again", f.Name)
+	}
+	sum := sha256.Sum256(b[:f.Bytes])
+	if string(sum[:checkBytes]) != string(b[f.Bytes:]) {
+		return nil, fmt.Errorf("not a %s: a character of it is wrong; copy the whole line again", f.Name)
+	}
+	return b[:f.Bytes], nil
+}
+
+// Read returns the text of a key file. It refuses files that other users can read.
+func (f *Format) Read(path string) (string, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", f.Name, err)
+	}
+	defer file.Close()
+	st, err := file.Stat()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", f.Name, err)
+	}
+	switch mode := st.Mode(); {
+	case !mode.IsRegular():
+		return "", fmt.Errorf("%s: %s is not a file", f.Name, path)
+	case sys.IsExposed(st) || mode.Perm()&0o100 != 0:
+		return "", fmt.Errorf("%s: %s has mode %04o, %s could have read it; run: %s"+
+			" (and make a new key if others had access)", f.Name, path, mode.Perm(), cmp.Or(sys.ExposedTo(st), "others"), sys.ProtectCommand(path))
+	}
+	b, err := io.ReadAll(io.LimitReader(file, fileBytesMax))
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", f.Name, err)
+	}
+	return string(b), nil
+}
+
+// Create writes the text of a new key file with mode 0600, atomically. It does not overwrite a file, since a lost key has
+// to be replaced everywhere.
+func (f *Format) Create(path, text string) error {
+	err := atomicfile.Create(path, func(file *os.File) error {
+		_, err := file.WriteString(text)
+		return err
+	})
+	if errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%s: %s exists and was not changed: %w", f.Name, path, fs.ErrExist)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", f.Name, err)
+	}
+	return nil
+}

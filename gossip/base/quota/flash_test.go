@@ -1,0 +1,129 @@
+package quota
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+const cardBytes = 64 << 20
+
+// card is the flash behind a Flash. Records reach it after commitTime.
+type card struct {
+	*Flash
+	used chan int64 // has one value
+	last Shortage
+}
+
+const commitTime = 50 * time.Millisecond
+
+func onCard(t *testing.T, f func(*testing.T, *card)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &card{used: make(chan int64, 1)}
+		c.used <- 0
+		c.Flash = NewFlash(cardBytes, func(s Shortage) { c.last = s })
+		go c.Run(t.Context(), func(context.Context, int64) int64 { return c.add(0) })
+		f(t, c)
+	})
+}
+
+// add changes the used bytes, and returns the free ones.
+func (c *card) add(bytes int64) int64 {
+	used := min(cardBytes, max(0, <-c.used+bytes))
+	c.used <- used
+	return cardBytes - used
+}
+
+// write offers a record that takes stored bytes on the card.
+func (c *card) write(user, client string, size int, stored int64) bool {
+	ok := c.Take(Holder{User: user}, client, size)
+	if ok {
+		time.AfterFunc(commitTime, func() { c.add(stored) })
+	}
+	return ok
+}
+
+// One client writes all that it can, for a minute. 50 devices write beside it, and none is refused.
+func TestGreedyClientLeavesFlash(t *testing.T) {
+	sameID, newID := func(int) string { return "greedy" }, func(n int) string { return fmt.Sprint("greedy-", n) }
+	for name, test := range map[string]struct {
+		user   string
+		client func(int) string
+		size   int
+		stored int64
+		pause  time.Duration
+	}{
+		"large records":          {"mallory", sameID, 890_000, 890_000, 5 * time.Millisecond},
+		"the same user":          {"alice", sameID, 890_000, 890_000, 5 * time.Millisecond},
+		"ever new client ids":    {"mallory", newID, 20_000, 20_000, time.Millisecond},
+		"the same user, new ids": {"alice", newID, 200_000, 200_000, 10 * time.Millisecond},
+		"a page each":            {"mallory", sameID, 200, 4096, time.Millisecond},
+		"compressed":             {"mallory", sameID, 890_000, 200_000, 5 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onCard(t, func(t *testing.T, c *card) {
+				for n := range int(time.Minute / test.pause) {
+					c.write(test.user, test.client(n), test.size, test.stored)
+					if n%20 == 0 && !c.write("alice", fmt.Sprint("device-", n/20%50), 1000, 100) {
+						t.Fatalf("a device is refused, with %d free bytes: %+v", c.add(0), c.last)
+					}
+					time.Sleep(test.pause)
+					synctest.Wait()
+				}
+				if free := c.add(0); free < cardBytes/50 || free > cardBytes/7 || c.last.Holder.User != test.user || c.IsFull() {
+					t.Errorf("%d %% are free, reported is %+v, full: %v; want 2 to 14 %%, %s, false", 100*free/cardBytes, c.last, c.IsFull(), test.user)
+				}
+			})
+		})
+	}
+}
+
+// The devices of the only user fill nearly all of the card. They go on when records are drained.
+func TestOneHolderFillsFlash(t *testing.T) {
+	onCard(t, func(t *testing.T, c *card) {
+		for n := range 10_000 {
+			c.write("all", fmt.Sprint("device-", n%50), 10_000, 10_000)
+			time.Sleep(time.Second)
+			synctest.Wait()
+		}
+		if free := c.add(0); free > cardBytes/wordPart || !c.IsFull() {
+			t.Errorf("%d bytes are free, full: %v; want an eleventh, true", free, c.IsFull())
+		}
+		c.add(-4 << 20)
+		c.Measure()
+		synctest.Wait()
+		if !c.write("all", "device-1", 10_000, 10_000) || c.IsFull() {
+			t.Error("the card is still full after a segment was freed")
+		}
+	})
+}
+
+// A client at another gateway fills the card. That is not charged to the devices here.
+func TestFlashFilledByAnotherGateway(t *testing.T) {
+	onCard(t, func(t *testing.T, c *card) {
+		for c.add(500_000) > cardBytes/20 {
+			if !c.write("alice", "device", 1000, 1000) {
+				t.Fatalf("the device is refused, with %d free bytes", c.add(0))
+			}
+			c.Measure()
+			time.Sleep(time.Second)
+		}
+	})
+}
+
+func TestAccountsAreLimited(t *testing.T) {
+	onCard(t, func(t *testing.T, c *card) {
+		c.add(cardBytes * 6 / 10)
+		for n := range 3 * accountsMax {
+			c.write(fmt.Sprint("user-", n), "c", 100, 100)
+			time.Sleep(time.Millisecond)
+		}
+		c.Measure()
+		synctest.Wait()
+		if len(c.accounts) > accountsMax {
+			t.Errorf("%d accounts, want at most %d", len(c.accounts), accountsMax)
+		}
+	})
+}

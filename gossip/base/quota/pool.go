@@ -1,0 +1,237 @@
+package quota
+
+import (
+	"context"
+	"iter"
+	"slices"
+	"sync"
+	"time"
+)
+
+// patience is how long a use may keep another holder waiting.
+const patience = 250 * time.Millisecond
+
+// Pool is a shared thing for which clients wait, and which they give back soon: memory of requests, turns on a processor.
+// The holder that has the least gets the next room, and equal holders take turns. So a holder's long queue delays only itself.
+// If it keeps the others waiting all the same, the uses of the holder with the most end.
+type Pool struct {
+	limit Limit
+	stall time.Duration
+
+	mu      sync.Mutex
+	used    int64
+	grants  int64 // so far
+	held    map[*Use]struct{}
+	holders map[Holder]*poolAccount // those with uses, held or waiting
+	waiting map[*poolAccount]struct{}
+}
+
+// poolAccount is a holder's part of a Pool.
+type poolAccount struct {
+	uses      int // held and waiting
+	size      int64
+	lastGrant int64
+	waiting   []*Use
+}
+
+// Use is a part of a Pool. The pool's mutex guards it.
+type Use struct {
+	pool    *Pool
+	holder  Holder
+	size    int64
+	end     func()        // nil if it can't be ended
+	granted chan struct{} // nil if it never had to wait
+	isEnded bool          // end was called, and Release will be
+
+	since, progress time.Time
+}
+
+// NewPool returns a pool of size units. thing and report are as in Limit. A use without progress for stall ends also for its
+// own holder. If stall is 0, no use ever ends.
+func NewPool(thing string, size int64, stall time.Duration, report func(Shortage)) *Pool {
+	return &Pool{limit: Limit{Thing: thing, Max: size, Waits: true, Report: report}, stall: stall,
+		held: map[*Use]struct{}{}, holders: map[Holder]*poolAccount{}, waiting: map[*poolAccount]struct{}{}}
+}
+
+// Acquire waits for room, and fails only if ctx ends. An empty pool has room for any size. end has to cause the Release of
+// the use, and must not block. It may be nil.
+func (p *Pool) Acquire(ctx context.Context, h Holder, size int64, end func()) (*Use, error) {
+	u := &Use{pool: p, holder: h, size: size, end: end}
+	if p.add(u) {
+		return u, nil
+	}
+	for {
+		var again <-chan time.Time
+		if p.stall > 0 {
+			p.makeRoom(u)
+			again = time.After(patience)
+		}
+		select {
+		case <-u.granted:
+			return u, nil
+		case <-ctx.Done():
+			u.Release()
+			return nil, ctx.Err()
+		case <-again:
+		}
+	}
+}
+
+// Used returns the size of all uses.
+func (p *Pool) Used() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.used
+}
+
+// add grants a use and returns true, or puts it into its holder's queue.
+func (p *Pool) add(u *Use) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	a := p.holders[u.holder]
+	if a == nil {
+		a = &poolAccount{}
+		p.holders[u.holder] = a
+	}
+	a.uses++
+	if len(p.waiting) == 0 && p.fits(u) {
+		p.grant(a, u)
+		return true
+	}
+	u.granted = make(chan struct{})
+	a.waiting, p.waiting[a] = append(a.waiting, u), struct{}{}
+	p.grantWaiting()
+	return false
+}
+
+func (p *Pool) fits(u *Use) bool { return p.used == 0 || p.used+u.size <= p.limit.Max }
+
+func (p *Pool) grant(a *poolAccount, u *Use) {
+	p.grants++
+	p.used, p.held[u] = p.used+u.size, struct{}{}
+	a.size, a.lastGrant = a.size+u.size, p.grants
+	u.since = time.Now()
+	u.progress = u.since
+}
+
+// grantWaiting grants uses until the next one does not fit.
+func (p *Pool) grantWaiting() {
+	for len(p.waiting) > 0 {
+		var next *poolAccount
+		for a := range p.waiting {
+			if next == nil || a.size < next.size || a.size == next.size && a.lastGrant < next.lastGrant {
+				next = a
+			}
+		}
+		u := next.waiting[0]
+		if !p.fits(u) {
+			return
+		}
+		p.dequeue(next, 0)
+		p.grant(next, u)
+		close(u.granted)
+	}
+}
+
+func (p *Pool) dequeue(a *poolAccount, i int) {
+	a.waiting = slices.Delete(a.waiting, i, i+1)
+	if len(a.waiting) == 0 {
+		delete(p.waiting, a)
+	}
+}
+
+// makeRoom ends uses of the holder with the most, the oldest first, if wanted is the first in its holder's queue.
+func (p *Pool) makeRoom(wanted *Use) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if queue := p.holders[wanted.holder].waiting; len(queue) == 0 || queue[0] != wanted {
+		return
+	}
+	p.limit.Spare = max(0, p.used-p.limit.Max) // uses have grown beyond the limit
+	for hasEnded := true; hasEnded; {
+		hasEnded = false
+		mayEnd := func(u *Use) bool {
+			// A holder keeps its only use while that makes progress. Otherwise a large, slow request might never be done.
+			isOneOfMany := u.holder != wanted.holder && p.holders[u.holder].size > u.size
+			return time.Since(u.progress) >= p.stall || isOneOfMany && time.Since(u.since) >= patience
+		}
+		p.limit.Admit(Claim{Holder: wanted.holder, Size: max(1, wanted.size)}, p.claims(mayEnd, &hasEnded))
+	}
+}
+
+// claims returns the uses that are held and not ended. Those that may end rank above a new claim, and set hasEnded.
+func (p *Pool) claims(mayEnd func(*Use) bool, hasEnded *bool) iter.Seq[Claim] {
+	var claims []Claim
+	for u := range p.held {
+		c := Claim{Holder: u.holder, Size: u.size, Rank: -1}
+		if u.end != nil && mayEnd(u) {
+			c.Rank = 1 + int64(time.Since(u.since))
+			c.End = func() {
+				u.isEnded, *hasEnded = true, true
+				u.end()
+			}
+		}
+		if !u.isEnded && u.size > 0 {
+			claims = append(claims, c)
+		}
+	}
+	return slices.Values(claims)
+}
+
+// Trim ends uses of the holder with the most at once, if Resize has brought the pool above twice its size.
+func (p *Pool) Trim() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.used > 2*p.limit.Max {
+		p.limit.Trim(p.claims(func(*Use) bool { return true }, new(bool)))
+	}
+}
+
+// Touch notes that the use makes progress.
+func (u *Use) Touch() {
+	u.pool.mu.Lock()
+	defer u.pool.mu.Unlock()
+	u.progress = time.Now()
+}
+
+// Keep notes that the use can no longer be ended.
+func (u *Use) Keep() {
+	u.pool.mu.Lock()
+	defer u.pool.mu.Unlock()
+	u.end = nil
+}
+
+// Resize changes the size of a use that is not released. It does not wait, so the pool may exceed its size.
+func (u *Use) Resize(size int64) {
+	p := u.pool
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, ok := p.held[u]; ok {
+		p.used += size - u.size
+		p.holders[u.holder].size += size - u.size
+		u.size = size
+		p.grantWaiting()
+	}
+}
+
+// Release gives the use back. It is called once. It does nothing if u is nil.
+func (u *Use) Release() {
+	if u == nil {
+		return
+	}
+	p := u.pool
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	a := p.holders[u.holder]
+	if _, ok := p.held[u]; ok {
+		delete(p.held, u)
+		p.used, a.size = p.used-u.size, a.size-u.size
+	} else {
+		p.dequeue(a, slices.Index(a.waiting, u))
+	}
+	a.uses--
+	if a.uses == 0 {
+		delete(p.holders, u.holder)
+	}
+	p.grantWaiting()
+}

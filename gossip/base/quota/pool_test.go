@@ -1,0 +1,78 @@
+package quota
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// One holder has hundreds of uses that wait. The others wait for one of its uses at most, and none of theirs ends.
+func TestPoolBesideGreedyHolder(t *testing.T) {
+	for name, c := range map[string]struct {
+		size                 int64
+		stall, keep, waitMax time.Duration
+	}{
+		"one slot":          {1, 0, time.Millisecond, time.Millisecond},
+		"memory, kept long": {16, time.Minute, time.Hour, patience},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				greedy := Holder{User: "greedy"}
+				p := NewPool("things", c.size, c.stall, func(s Shortage) {
+					if s.Holder != greedy {
+						t.Errorf("%v has given way", s.Holder)
+					}
+				})
+				all, stop := context.WithCancel(t.Context())
+				var running sync.WaitGroup
+				for range 300 {
+					running.Go(func() { keep(all, p, greedy, c.keep) })
+				}
+				synctest.Wait()
+				for i := range 50 {
+					began := time.Now()
+					u, _ := p.Acquire(all, Holder{User: fmt.Sprint(i)}, 1, func() { t.Errorf("the use of holder %d has ended", i) })
+					if d := time.Since(began); d > c.waitMax || p.Used() > c.size {
+						t.Errorf("holder %d waited for %s, and %d are used; want at most %s and %d", i, d, p.Used(), c.waitMax, c.size)
+					}
+					time.Sleep(2 * patience) // a slow link
+					u.Release()
+				}
+				stop()
+				if running.Wait(); p.Used() != 0 || len(p.holders) != 0 {
+					t.Errorf("%d are used by %d holders, want none", p.Used(), len(p.holders))
+				}
+			})
+		})
+	}
+}
+
+// keep has one unit of a pool for d, unless it is ended.
+func keep(ctx context.Context, p *Pool, h Holder, d time.Duration) {
+	ctx, end := context.WithCancel(ctx)
+	defer end()
+	u, _ := p.Acquire(ctx, h, 1, end)
+	defer u.Release()
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
+
+// A holder's only use does not end while it makes progress, neither for the same holder nor for another.
+func TestPoolKeepsUseWithProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, h := NewPool("things", 2, time.Second, nil), Holder{User: "a"}
+		u, _ := p.Acquire(t.Context(), h, 2, func() { t.Error("the use has ended") })
+		go keep(t.Context(), p, h, 0)
+		go keep(t.Context(), p, Holder{User: "b"}, 0)
+		for range 10 {
+			time.Sleep(time.Second / 2)
+			u.Touch()
+		}
+		u.Release()
+	})
+}

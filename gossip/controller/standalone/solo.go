@@ -1,0 +1,102 @@
+// Package standalone keeps the metadata of a site of one: a gateway on its own. It needs no raft, no gossip and no port.
+//
+// [controller.Apply] makes each change, as on any site. The metadata has no file. The journal already stores the streams
+// and the last epoch of each log, and [New] makes the first image from these.
+package standalone
+
+import (
+	"context"
+	"maps"
+	"sync"
+	"sync/atomic"
+
+	"cistern/gossip/base/retry"
+	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
+)
+
+// The node ID and the incarnation of the only member.
+const (
+	Node        metadata.NodeID = 1
+	Incarnation uint64          = 1
+)
+
+// Config of a Quorum.
+type Config struct {
+	Site    string                  // see metadata.Image
+	Name    string                  // of the gateway
+	Streams []metadata.StreamConfig // the stored ones
+	// Epoch returns a leader epoch above those of all records of a partition.
+	Epoch func(metadata.PartitionID) int32
+	// PutStream makes a new or changed stream durable.
+	PutStream func(metadata.StreamConfig) error
+	// Apply gets each new image before Quorum.Image returns it. So a stream has its leader as soon as it is known.
+	Apply func(*metadata.Image)
+}
+
+// Quorum implements metadata.Quorum. Only changes of streams outlast the process.
+type Quorum struct {
+	cfg      Config
+	watchers retry.Watchers
+
+	proposing sync.Mutex
+	image     atomic.Pointer[metadata.Image]
+}
+
+var _ metadata.Quorum = (*Quorum)(nil)
+
+// New returns a quorum whose member is registered, and leads all partitions.
+func New(c Config) *Quorum {
+	image, only := metadata.NewImage(), []metadata.NodeID{Node}
+	image.Index, image.Site = 1, c.Site
+	image.Members[Node] = metadata.Member{ID: Node, Name: c.Name, Weight: 1, Incarnation: Incarnation}
+	for _, config := range c.Streams {
+		stream := &metadata.StreamState{Config: config}
+		for n := range config.Partitions {
+			epoch := c.Epoch(metadata.PartitionID{Stream: config.Name, Partition: n})
+			stream.Partitions = append(stream.Partitions, metadata.PartitionState{Replicas: only, ISR: only, Leader: Node, LeaderEpoch: epoch})
+		}
+		image.Streams[config.Name] = stream
+	}
+	q := &Quorum{cfg: c}
+	q.image.Store(image)
+	return q
+}
+
+// Image implements metadata.Quorum.
+func (q *Quorum) Image() *metadata.Image { return q.image.Load() }
+
+// Watch implements metadata.Quorum.
+func (q *Quorum) Watch() (changed <-chan struct{}, cancel func()) { return q.watchers.Watch() }
+
+// Leader implements metadata.Quorum.
+func (q *Quorum) Leader() (name string, self bool) { return q.Image().NameOf(Node), true }
+
+// Propose implements metadata.Quorum. It returns the error of Config.PutStream.
+func (q *Quorum) Propose(_ context.Context, c metadata.Change) (metadata.Result, error) {
+	q.proposing.Lock()
+	defer q.proposing.Unlock()
+	image, r := apply(q.Image(), c)
+	if c.PutStream != nil && r.Error == "" {
+		if err := q.cfg.PutStream(image.Streams[c.PutStream.Config.Name].Config); err != nil {
+			return metadata.Result{}, err
+		}
+	}
+	q.cfg.Apply(image)
+	q.image.Store(image)
+	q.watchers.Wake()
+	return r, nil
+}
+
+// apply is controller.Apply, but a new table does not count the other streams. The streams of the configuration never
+// pass the controller, and may exceed its limits.
+func apply(before *metadata.Image, c metadata.Change) (*metadata.Image, metadata.Result) {
+	if p := c.PutStream; p == nil || !metadata.IsTable(p.Config.Name) || before.Streams[p.Config.Name] != nil {
+		return controller.Apply(before, before.Index+1, c)
+	}
+	bare := before.Clone()
+	clear(bare.Streams)
+	image, r := controller.Apply(bare, before.Index+1, c)
+	maps.Copy(image.Streams, before.Streams)
+	return image, r
+}

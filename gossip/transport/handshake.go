@@ -1,0 +1,111 @@
+package transport
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"slices"
+	"time"
+
+	"cistern/gossip/transport/sitekey"
+)
+
+// admit adds a new connection to the pending ones. It returns nil if the port is closed.
+func (p *Port) admit(raw *net.TCPConn) *conn {
+	c := newConn(raw)
+	p.mu.Lock()
+	if p.closed {
+		p.mu.Unlock()
+		raw.Close()
+		return nil
+	}
+	p.conns[c] = struct{}{}
+	c.forget = func() {
+		p.mu.Lock()
+		delete(p.conns, c)
+		p.mu.Unlock()
+	}
+	p.mu.Unlock()
+
+	if evicted := p.pending.add(c); evicted != nil {
+		p.stats.evicted.Add(1) // before Close: tests read the count when the connection ends
+		evicted.Close()
+		p.logLimited(slog.LevelWarn, "too many unauthenticated connections to the site port", "address", evicted.host)
+	}
+	return c
+}
+
+// handshake authenticates c, and gives it to the listener of its protocol.
+func (p *Port) handshake(ctx context.Context, c *conn) {
+	t, err := p.authenticate(ctx, c)
+	p.pending.remove(c)
+	if err == nil {
+		err = p.deliver(t, c)
+	}
+	if err != nil {
+		p.countRefused(ctx, c, err) // before Close: tests read the count when the connection ends
+		c.Close()
+	}
+}
+
+func (p *Port) authenticate(ctx context.Context, c *conn) (*tls.Conn, error) {
+	t := tls.Server(c, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		return p.configFor(hello.SupportedProtos), nil
+	}})
+	if err := c.SetDeadline(time.Now().Add(p.dialer.limit)); err != nil {
+		return nil, err
+	}
+	if err := t.HandshakeContext(ctx); err != nil {
+		return nil, sitekey.Explain(err)
+	}
+	return t, c.SetDeadline(time.Time{})
+}
+
+// configFor returns the TLS configuration for a client that offers these protocols. The key of a guest listener opens only
+// that listener, and the site's key opens all but those.
+func (p *Port) configFor(offered []string) *tls.Config {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	config := p.dialer.credentialsFor(offered).tls.Clone()
+	for name, l := range p.listeners {
+		switch {
+		case l.guests == nil:
+			config.NextProtos = append(config.NextProtos, name)
+		case slices.Contains(offered, name):
+			return l.guests
+		}
+	}
+	return config
+}
+
+// deliver queues t for Accept. It returns ErrUnknownProtocol if the peer has named no protocol, or if the listener was
+// closed during the handshake.
+func (p *Port) deliver(t *tls.Conn, c *conn) error {
+	p.mu.Lock()
+	l := p.listeners[t.ConnectionState().NegotiatedProtocol]
+	p.mu.Unlock()
+	if l == nil {
+		return ErrUnknownProtocol
+	}
+	return l.offer(t, c)
+}
+
+// countRefused counts and logs the reason for which c was refused.
+func (p *Port) countRefused(ctx context.Context, c *conn, err error) {
+	switch {
+	case ctx.Err() != nil, errors.Is(err, net.ErrClosed): // the port closes, or c was evicted and is counted there
+	case errors.Is(err, io.EOF): // a port scan, or a health check
+	case errors.Is(err, sitekey.ErrKeysDiffer):
+		p.stats.otherKey.Add(1)
+		p.logLimited(slog.LevelInfo, "refused a connection to the site port: another site key", "address", c.host, "error", err)
+	case errors.Is(err, errFull):
+		p.stats.full.Add(1)
+		p.logLimited(slog.LevelWarn, "refused a connection to the site port", "address", c.host, "error", err)
+	default:
+		p.stats.invalid.Add(1)
+		p.log().Debug("a connection to the site port failed", "address", c.host, "error", err)
+	}
+}

@@ -1,0 +1,20 @@
+package transport
+
+import (
+	"net"
+
+	"golang.org/x/sys/unix"
+)
+
+// limitSilence closes the connection if sent data is not acknowledged within SilenceMax. By default Linux
+// retransmits for 15 minutes, and sends no keep-alives meanwhile. Errors are ignored: the connection works
+// without this limit.
+func limitSilence(c *net.TCPConn) {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return
+	}
+	_ = raw.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(SilenceMax.Milliseconds()))
+	})
+}

@@ -1,0 +1,111 @@
+package vip
+
+import (
+	"testing"
+	"time"
+)
+
+// others returns all gateways but one.
+func (c *cluster) others(except *node) (all []*node) {
+	for _, n := range c.nodes {
+		if n != except {
+			all = append(all, n)
+		}
+	}
+	return all
+}
+
+// Only the last gateway is fit. In a site of four it has no vote.
+func TestFittestGatewayTakesOver(t *testing.T) {
+	for seed := range uint64(12) {
+		c := newCluster(t, seed, 3+int(seed%2), 3)
+		holder := c.awaitHolder(nil, firstHolder)
+		c.run(time.Second)
+		others := c.others(holder)
+		want := others[len(others)-1]
+		for _, n := range others[:len(others)-1] {
+			n.fitness = Impaired
+		}
+		holder.fitness = Impaired + Fitness(seed%3)
+		if got := c.awaitHolder(holder, handoverAfter+3*renewInterval); got != want {
+			t.Fatalf("seed %d: %s has taken over, want %s", seed, got.name, want.name)
+		}
+		if c.run(2 * handoverPause); c.moves != 2 {
+			t.Fatalf("seed %d: the address was taken %d times, want 2", seed, c.moves)
+		}
+	}
+}
+
+func TestAddressStaysWithoutFitterGateway(t *testing.T) {
+	for name, fault := range map[string]func(c *cluster, holder *node){
+		"all are unfit": func(c *cluster, _ *node) {
+			for _, n := range c.nodes {
+				n.fitness = Unfit
+			}
+		},
+		"the fit ones can't hold it": func(c *cluster, holder *node) {
+			others := c.others(holder)
+			holder.fitness, others[0].checkErr, others[1].onlyVotes = Unfit, errKernel, true
+			others[1].start()
+		},
+		"the others still take the holder for the raft leader": func(c *cluster, holder *node) {
+			holder.fitness = Isolated
+			for _, n := range c.others(holder) {
+				n.raftLeader = holder.name
+			}
+		},
+		"the holder notices each election first": func(c *cluster, holder *node) {
+			for range 20 {
+				holder.fitness = Isolated
+				c.run(handoverAfter - renewInterval)
+				for _, n := range c.nodes {
+					n.fitness = Isolated
+				}
+				c.run(2 * time.Second)
+				for _, n := range c.nodes {
+					n.fitness = Fit
+				}
+				c.run(time.Second)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 1, 3, 3)
+			holder := c.awaitHolder(nil, firstHolder)
+			fault(c, holder)
+			if c.run(5 * time.Minute); c.moves != 1 || c.holder() != holder {
+				t.Errorf("the address was taken %d times, want once", c.moves)
+			}
+		})
+	}
+}
+
+func TestUnfitGatewayTakesVacantAddressLast(t *testing.T) {
+	c := newCluster(t, 1, 3, 3)
+	c.nodes[0].fitness, c.nodes[1].fitness = Unfit, Unfit
+	if got := c.awaitHolder(nil, firstHolder); got != c.nodes[2] {
+		t.Fatalf("%s holds the address, want gateway-3", got.name)
+	}
+	c.run(time.Second)
+	c.nodes[2].stop()
+	c.awaitHolder(c.nodes[2], 2*headStart)
+}
+
+// The fit gateways offer to take the address, but their kernels reject it.
+func TestFailedHandoverIsRare(t *testing.T) {
+	c := newCluster(t, 1, 3, 3)
+	holder := c.awaitHolder(nil, firstHolder)
+	holder.fitness = Impaired
+	for _, n := range c.others(holder) {
+		n.holdErr = errKernel
+	}
+	var vacant time.Duration
+	for range 5 * handoverPause / resendInterval {
+		if c.run(resendInterval); c.holder() == nil {
+			vacant += resendInterval
+		}
+	}
+	if limit := 5 * 2 * headStart; vacant == 0 || vacant > limit {
+		t.Errorf("the address was vacant for %s, want some attempts and %s at most", vacant, limit)
+	}
+}

@@ -1,0 +1,139 @@
+package vip
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// firstHolder is the time in which a site that has started gets a holder.
+const firstHolder = 3 * time.Second
+
+// Cuts, pauses, crashes, late and repeated messages, changes of the voters, handovers, and clocks that differ by 3 %. No probe is answered.
+func TestNeverTwoHolders(t *testing.T) {
+	moves := 0
+	for seed := range uint64(400) {
+		gateways := 2 + int(seed%6)
+		c := newCluster(t, seed, gateways, min(gateways, 3+2*int(seed/6%2)))
+		for _, n := range c.nodes {
+			n.rate = []float64{0.985, 1.015}[c.random.IntN(2)]
+		}
+		c.isIPv6 = seed/12%2 == 1
+		c.loss = []float64{0, 0.05, 0.3}[c.random.IntN(3)]
+		c.delay = func() time.Duration {
+			return c.upTo([]time.Duration{time.Millisecond, 20 * time.Millisecond, roundTime, 3 * time.Second}[c.random.IntN(4)])
+		}
+		for range 100 {
+			c.addFault()
+			c.run(c.upTo([]time.Duration{resendInterval, 2 * time.Second}[c.random.IntN(2)]))
+		}
+		c.endFaults()
+		for _, n := range c.nodes {
+			n.fitness = Fit
+		}
+		c.loss, c.delay = 0, func() time.Duration { return time.Millisecond }
+		c.run(2 * restTime)
+		c.awaitHolder(nil, 0)
+		moves += c.moves
+	}
+	if moves < 2000 {
+		t.Errorf("the address was taken %d times, want enough for a proof", moves)
+	}
+}
+
+func TestMovesInTime(t *testing.T) {
+	for name, test := range map[string]struct {
+		fault func(*node)
+		limit time.Duration
+	}{
+		"killed":  {func(n *node) { n.lease = nil }, 1800 * time.Millisecond},
+		"hangs":   {func(n *node) { n.pausedUntil = time.Hour }, 1800 * time.Millisecond},
+		"cut off": {func(n *node) { n.cutOff(n) }, 1800 * time.Millisecond},
+		"stopped": {(*node).stop, 200 * time.Millisecond},
+		"no link": {func(n *node) { n.checkErr = errKernel }, 600 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range uint64(60) {
+				gateways := 3 + int(seed%5)
+				c := newCluster(t, seed, gateways, min(gateways-1|1, 5))
+				holder := c.awaitHolder(nil, firstHolder)
+				c.run(c.upTo(time.Second))
+				test.fault(holder)
+				c.awaitHolder(holder, test.limit)
+			}
+		})
+	}
+}
+
+// The promises end before a kernel that is late removes the address.
+func TestProbeWaitsForLateKernel(t *testing.T) {
+	for seed := range uint64(30) {
+		c := newCluster(t, seed, 3, 3)
+		c.keepMax, c.isProbed = 2500*time.Millisecond, true
+		holder := c.awaitHolder(nil, firstHolder)
+		holder.pausedUntil = time.Hour
+		c.awaitHolder(holder, c.keepMax+2*probeTime)
+	}
+}
+
+// The holder keeps the address without a gap while packets are lost, other gateways restart, and one is cut off from it.
+func TestHolderStays(t *testing.T) {
+	c := newCluster(t, 1, 3, 3)
+	holder := c.awaitHolder(nil, firstHolder)
+	others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == holder })
+	c.run(time.Second)
+	c.sent = 0
+	if c.run(10 * time.Second); c.sent != 100 {
+		t.Errorf("%d messages in 10 s, want 100", c.sent)
+	}
+	c.loss = 0.1
+	for range 20 {
+		others[0].start()
+		others[1].start()
+		c.run(3 * time.Second)
+	}
+	c.cuts[[2]*node{holder, others[0]}] = true
+	if c.run(time.Minute); c.moves != 1 || c.holder() != holder {
+		t.Errorf("the address was taken %d times, want once", c.moves)
+	}
+}
+
+func TestNoAddressWithoutMajority(t *testing.T) {
+	for _, gateways := range []int{2, 3} {
+		c := newCluster(t, 1, gateways, gateways)
+		holder := c.awaitHolder(nil, firstHolder)
+		c.run(time.Second)
+		for _, n := range c.nodes {
+			c.cutOff(n)
+		}
+		c.run(lifetime)
+		gone := c.holder() == nil
+		if c.run(time.Minute); !gone || c.moves != 1 || !strings.Contains(holder.lease.failure, "no majority") {
+			t.Errorf("%d gateways: gone after its lifetime: %t; taken %d times; reason %q", gateways, gone, c.moves, holder.lease.failure)
+		}
+	}
+}
+
+func TestSiteOfOneHoldsIt(t *testing.T) { newCluster(t, 1, 1, 1).awaitHolder(nil, firstHolder) }
+
+// Only the last gateway can hold the address, and it has no vote.
+func TestUnableGatewaysBlockNobody(t *testing.T) {
+	c := newCluster(t, 1, 4, 3)
+	c.nodes[0].holdErr, c.nodes[1].checkErr, c.nodes[2].onlyVotes = errKernel, errKernel, true
+	c.nodes[2].start()
+	if got := c.awaitHolder(nil, firstHolder); got != c.nodes[3] {
+		t.Errorf("%s holds the address, want gateway-4", got.name)
+	}
+}
+
+func TestForeignMachineKeepsIt(t *testing.T) {
+	c := newCluster(t, 1, 3, 3)
+	c.hasForeign = true
+	c.run(time.Minute)
+	if got := c.nodes[0].lease.failure; c.moves > 0 || got != "another machine has it (02:00:00:00:00:01)" {
+		t.Errorf("taken %d times, reason %q; want never, and the machine's hardware address", c.moves, got)
+	}
+	c.hasForeign = false
+	c.awaitHolder(nil, restTime)
+}

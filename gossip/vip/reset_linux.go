@@ -1,0 +1,85 @@
+package vip
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"cistern/gossip/base/retry"
+)
+
+// resetPauses are the pauses before each attempt to reset all connections. A packet may be lost, or a device may have missed the
+// first announcements. Linux answers one attempt in 0.5 s at most.
+var resetPauses = []time.Duration{0, time.Second, 2 * time.Second, 5 * time.Second}
+
+// Resets are paced to 2,000 a second, since each one brings a new connection.
+const (
+	resetBurst      = 20
+	resetBurstPause = 10 * time.Millisecond
+)
+
+func (k *kernel) reset(connections []Connection) {
+	ctx, cancel := context.WithCancel(context.Background())
+	k.endResets = cancel
+	address, index := k.prefix.Addr(), k.held
+	go func() {
+		defer cancel()
+		var failure error
+		for _, pause := range resetPauses {
+			for i, c := range connections {
+				if i%resetBurst == 0 {
+					if retry.Sleep(ctx, pause) != nil {
+						return
+					}
+					pause = resetBurstPause
+				}
+				if err := tickle(address, index, c); err != nil && failure == nil {
+					failure = err
+					k.log.Warn("a client of the previous holder may notice the move of the virtual IP only by its keep-alive", "client", c.Client, "error", err)
+				}
+			}
+		}
+	}()
+}
+
+// tickle makes a client notice that its connection to the previous holder is gone. It sends a SYN with the ports of that
+// connection. The client answers with an ACK (RFC 5961, section 4), and this kernel answers the ACK with a RST that has the right
+// sequence number.
+//
+// It can't harm a connection to this gateway: the kernel does not connect a socket whose addresses and ports are in use.
+func tickle(address netip.Addr, index int, c Connection) error {
+	fd, err := unix.Socket(int(familyOf(address)), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return fmt.Errorf("socket: %w", err)
+	}
+	defer unix.Close(fd) // at once, so that the socket is not in the way if the client connects from the same port again
+
+	// In repair mode a socket may share the listener's port. SO_REUSEPORT would allow that to other processes, too.
+	if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_ON); err != nil {
+		return fmt.Errorf("TCP_REPAIR: %w", err)
+	}
+	if err := unix.Bind(fd, socketAddress(netip.AddrPortFrom(address, c.Port), index)); err != nil {
+		return fmt.Errorf("bind: %w", err)
+	}
+	if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF); err != nil { // or connect would send nothing
+		return fmt.Errorf("TCP_REPAIR: %w", err)
+	}
+	err = unix.Connect(fd, socketAddress(c.Client, index))
+	isReconnected := errors.Is(err, unix.EADDRNOTAVAIL)
+	if err == nil || errors.Is(err, unix.EINPROGRESS) || isReconnected {
+		return nil
+	}
+	return fmt.Errorf("connect: %w", err)
+}
+
+// socketAddress converts an address. The kernel uses the index of the interface only if the address is link-local.
+func socketAddress(a netip.AddrPort, index int) unix.Sockaddr {
+	if a.Addr().Is4() {
+		return &unix.SockaddrInet4{Addr: a.Addr().As4(), Port: int(a.Port())}
+	}
+	return &unix.SockaddrInet6{Addr: a.Addr().As16(), Port: int(a.Port()), ZoneId: uint32(index)}
+}
