@@ -21,7 +21,7 @@ import (
 	"cistern/agent/host/process"
 	trial "cistern/agent/rollout"
 	"cistern/agent/site"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	centre "cistern/agent/uplink"
 	access "cistern/bridge/auth/acl"
 	"cistern/bridge/auth/certs"

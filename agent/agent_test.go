@@ -18,7 +18,7 @@ import (
 
 	"cistern/agent/config"
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"

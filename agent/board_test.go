@@ -19,7 +19,7 @@ import (
 	settings "cistern/agent/config/siteconfig"
 	report "cistern/agent/health"
 	"cistern/agent/host/process"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/firmware/board"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/retry"

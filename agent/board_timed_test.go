@@ -7,7 +7,7 @@ import (
 	"time"
 
 	report "cistern/agent/health"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/firmware/board"
 )
 

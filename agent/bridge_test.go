@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/mosquittotest"

@@ -19,7 +19,7 @@ import (
 	"cistern/agent/host/listen"
 	owner "cistern/agent/host/privdrop"
 	"cistern/agent/site"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/drain/preflight"

@@ -11,7 +11,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/host/listen"
 	"cistern/agent/host/process"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/atomicfile"
 	"cistern/segstore/vfs"

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // dismiss carries out status.Dismiss. The site's metadata come last: a gateway reports its own losses again until it has dismissed them.

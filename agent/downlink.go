@@ -7,7 +7,7 @@ import (
 	"time"
 
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"

@@ -23,7 +23,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/host/clock"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/bridge/mqtt/packet"
 	message "cistern/bridge/record"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/await"
 

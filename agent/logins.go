@@ -6,7 +6,7 @@ import (
 	"cistern/agent/config"
 	settings "cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	access "cistern/bridge/auth/acl"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"

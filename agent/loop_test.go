@@ -13,7 +13,7 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"

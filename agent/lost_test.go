@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/incident"

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 
 	"cistern/agent/host/process"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/relay"

@@ -16,7 +16,7 @@ import (
 	"cistern/agent/host/clock"
 	trial "cistern/agent/rollout"
 	"cistern/agent/site"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	centre "cistern/agent/uplink"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/export"

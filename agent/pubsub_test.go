@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"

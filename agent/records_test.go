@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/export"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"

@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/drain/replay"
 	"cistern/bridge/drain/sinktest"

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/quorum"
 )

@@ -8,7 +8,7 @@ import (
 
 	report "cistern/agent/health"
 	"cistern/agent/host/process"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/firmware/board"
 )
 

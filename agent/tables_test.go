@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/export"
 	"cistern/gossip/base/await"

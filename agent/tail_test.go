@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

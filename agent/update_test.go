@@ -12,7 +12,7 @@ import (
 
 	update "cistern/agent/rollout/upgrade"
 	updatetest "cistern/agent/rollout/upgrade/upgradetest"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 

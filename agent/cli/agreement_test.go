@@ -14,7 +14,7 @@ import (
 	"sync"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/transport/sitekey"

@@ -11,7 +11,7 @@ import (
 
 	"cistern/agent/admin/audit"
 	owner "cistern/agent/host/privdrop"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 

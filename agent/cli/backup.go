@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/admin/backup"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/human"
 )

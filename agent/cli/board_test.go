@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/firmware/board"
 )
 

@@ -17,7 +17,7 @@ import (
 	"cistern/agent/admin/bundle"
 	"cistern/agent/config"
 	owner "cistern/agent/host/privdrop"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/segstore"
 )
 

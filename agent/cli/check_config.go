@@ -10,7 +10,7 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // checkConfig prints the result of checking a configuration. Unless it is for a machine elsewhere, it also checks whether a

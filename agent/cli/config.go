@@ -7,7 +7,7 @@ import (
 
 	"cistern/agent/config"
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 const configHelp = `Config prints a sample configuration: the 20 keys that a usual site needs, each

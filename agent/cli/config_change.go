@@ -14,7 +14,7 @@ import (
 
 	"cistern/agent/config"
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"cistern/agent/config"
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 

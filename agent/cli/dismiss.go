@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 const dismissHelp = `Dismiss ends the warnings about records that were lost, may have been lost or

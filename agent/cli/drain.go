@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/gossip/base/human"

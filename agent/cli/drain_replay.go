@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain/replay"
 	"cistern/gossip/base/await"
 )

@@ -15,7 +15,7 @@ import (
 
 	"cistern/agent/admin/tail"
 	owner "cistern/agent/host/privdrop"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"

@@ -9,7 +9,7 @@ import (
 	"os"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	port "cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore"

@@ -8,7 +8,7 @@ import (
 
 	"cistern/agent"
 	owner "cistern/agent/host/privdrop"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/export"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // gatewayCommand returns c as a command that needs a running gateway. It adds the flags that name the

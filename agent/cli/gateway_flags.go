@@ -14,7 +14,7 @@ import (
 	"cistern/agent/config"
 	owner "cistern/agent/host/privdrop"
 	"cistern/agent/install/service"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	port "cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"

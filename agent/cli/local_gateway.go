@@ -20,7 +20,7 @@ import (
 	owner "cistern/agent/host/privdrop"
 	"cistern/agent/install/service"
 	"cistern/agent/site"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/quorum"
 )

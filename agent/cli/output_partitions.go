@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"

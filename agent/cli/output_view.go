@@ -10,7 +10,7 @@ import (
 
 	settings "cistern/agent/config/siteconfig"
 	"cistern/agent/fleet"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	update "cistern/agent/rollout/upgrade"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/export"
 	"cistern/bridge/mqtt"

@@ -10,7 +10,7 @@ import (
 
 	update "cistern/agent/rollout/upgrade"
 	updatetest "cistern/agent/rollout/upgrade/upgradetest"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	port "cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )

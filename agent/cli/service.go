@@ -13,7 +13,7 @@ import (
 	"cistern/agent/host/listen"
 	"cistern/agent/host/process"
 	"cistern/agent/install/service"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/sys"
 )
 

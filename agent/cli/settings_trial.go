@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/fleet"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 	floating "cistern/gossip/vip"
 )

@@ -17,7 +17,7 @@ import (
 	"cistern/agent/install/service"
 	update "cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/atomicfile"

@@ -14,7 +14,7 @@ import (
 	owner "cistern/agent/host/privdrop"
 	update "cistern/agent/rollout/upgrade"
 	"cistern/agent/site/invite"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 const siteInviteHelp = `Invite prints the command with which new gateways join the site. Run it at any

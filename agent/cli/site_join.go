@@ -25,7 +25,7 @@ import (
 	update "cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
 	"cistern/agent/site/invite"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/base/sys"
 	"cistern/gossip/metadata"

@@ -18,7 +18,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/install/service"
 	"cistern/agent/site/invite"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/certs/certstest"
 	mqttserver "cistern/bridge/mqtt"
 	"cistern/gossip/base/await"

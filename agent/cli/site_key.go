@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	owner "cistern/agent/host/privdrop"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/transport/sitekey"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 const siteRemoveHelp = `Remove takes gateways that are not coming back out of the site. The others

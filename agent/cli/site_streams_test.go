@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 

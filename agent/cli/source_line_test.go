@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/source"
 )
 

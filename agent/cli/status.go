@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/fleet"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"

@@ -19,7 +19,7 @@ import (
 
 	update "cistern/agent/rollout/upgrade"
 	updatetest "cistern/agent/rollout/upgrade/upgradetest"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip"
 	"cistern/gossip/base/await"

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	update "cistern/agent/rollout/upgrade"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // showState is `cistern update` without a package.

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	owner "cistern/agent/host/privdrop"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/fleet"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt"

@@ -3,7 +3,7 @@ package fleet
 import (
 	"slices"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // Buffer is the time until a disk is full, as far as it is known now.

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 func TestBuffer(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )

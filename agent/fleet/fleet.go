@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )

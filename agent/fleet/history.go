@@ -3,7 +3,7 @@ package fleet
 import (
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // Limits of the history. A series takes 4.6 kB.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // namesake returns a report of the gateway a/pi, whose process has started at a second.

@@ -20,7 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // Members returns the gateways of a site with their states from gossip, which knows more than their reports. A member that is alive

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
 )

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/firmware/board"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/retry"

@@ -3,7 +3,7 @@ package health
 import (
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/firmware/board"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"

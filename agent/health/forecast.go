@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/segstore"
 )
 

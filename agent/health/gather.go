@@ -9,7 +9,7 @@ import (
 
 	"cistern/agent/fleet"
 	"cistern/agent/host/process"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/base/invariant"
 	"cistern/segstore/vfs"

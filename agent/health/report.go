@@ -19,7 +19,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/host/clock"
 	update "cistern/agent/rollout/upgrade"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"

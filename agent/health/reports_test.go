@@ -13,7 +13,7 @@ import (
 
 	"cistern/agent/admin/tail"
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/incident"

@@ -9,7 +9,7 @@ import (
 
 	page "cistern/agent/admin/webui"
 	"cistern/agent/fleet"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 var _ page.Source = (*Reports)(nil)

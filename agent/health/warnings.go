@@ -7,7 +7,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/host/clock"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // warn updates all warnings, and adds the active ones to the status. Package status says how to add one.

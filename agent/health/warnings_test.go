@@ -8,7 +8,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/host/clock"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/source"
 	share "cistern/gossip/base/quota"

@@ -11,7 +11,7 @@ import (
 
 	"cistern/agent/config"
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // keyBaseline has the baselines. They are in the table because the gateway that took a change restarts, and another one may judge it.

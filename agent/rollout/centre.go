@@ -12,7 +12,7 @@ import (
 
 	"cistern/agent/admin/audit"
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
 	"cistern/gossip/transport/sitekey"

@@ -14,7 +14,7 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/agent/config"
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"

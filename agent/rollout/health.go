@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/base/human"

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"

@@ -20,7 +20,7 @@ import (
 	"cistern/agent/config"
 	settings "cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"

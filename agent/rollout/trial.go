@@ -12,7 +12,7 @@ import (
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 

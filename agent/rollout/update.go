@@ -11,7 +11,7 @@ import (
 	"time"
 
 	update "cistern/agent/rollout/upgrade"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/atomicfile"
 )
 

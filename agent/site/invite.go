@@ -9,7 +9,7 @@ import (
 
 	update "cistern/agent/rollout/upgrade"
 	"cistern/agent/site/invite"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // invite carries out status.Invite.

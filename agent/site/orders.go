@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"

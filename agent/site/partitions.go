@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
 	"cistern/gossip/controller"

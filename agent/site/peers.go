@@ -8,7 +8,7 @@ import (
 	"log/slog"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"

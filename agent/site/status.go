@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )

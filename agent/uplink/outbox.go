@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"

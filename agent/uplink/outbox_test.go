@@ -9,7 +9,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/site"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore"

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/agent/admin/tail"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	message "cistern/bridge/record"
 	"cistern/gossip/base/human"

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"cistern/agent/admin/tail"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore"

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/replay"
 	"cistern/gossip/base/human"

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"

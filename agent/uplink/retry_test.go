@@ -22,7 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"cistern/agent/config"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/gossip/metadata"

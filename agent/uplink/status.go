@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore"

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )

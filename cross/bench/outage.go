@@ -15,7 +15,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	mqttrecord "cistern/bridge/record"
 	"cistern/cross/internal/load"
 	"cistern/cross/internal/rig"

@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/cross/internal/rig"
 )
 

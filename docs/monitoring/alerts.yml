@@ -47,7 +47,7 @@ groups:
           summary: "{{ $labels.instance }}: the disk will be full in {{ $value | humanizeDuration }}"
           description: "Bring the uplink back, or raise max_bytes in [storage]. Otherwise records will be rejected or dropped, depending on each stream's when_full."
 
-  # One rule for each warning of a gateway, with its cure. Made from agent/status/warnings.go.
+  # One rule for each warning of a gateway, with its cure. Made from agent/api/warnings.go.
   - name: cistern-warnings
     rules:
       - alert: CisternStoreLatched

@@ -32,7 +32,7 @@ const (
 	// beside its journal. It is drained only on an operator's order.
 	QuarantineStream = ReservedPrefix + "quarantine"
 	// StatusStream has the reports of the gateways of a site in the last day. Each gateway has its own, which is never
-	// drained. At the centre, the topic with this name has the latest report of each gateway: see agent/status.Report.
+	// drained. At the centre, the topic with this name has the latest report of each gateway: see agent/api.Report.
 	StatusStream = ReservedPrefix + "status"
 	// AuditStream is the audit log: see agent/admin/audit. It belongs to the site, and is the only internal stream that a configuration may
 	// declare.

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	message "cistern/bridge/record"

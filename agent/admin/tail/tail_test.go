@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"

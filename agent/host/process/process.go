@@ -10,7 +10,7 @@ import (
 	"runtime/metrics"
 	"syscall"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // Status returns the memory and processor time of this process.

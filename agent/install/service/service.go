@@ -18,7 +18,7 @@ import (
 	owner "cistern/agent/host/privdrop"
 	"cistern/agent/host/process"
 	update "cistern/agent/rollout/upgrade"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/retry"
 )

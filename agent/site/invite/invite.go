@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	port "cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )

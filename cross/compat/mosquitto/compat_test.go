@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"

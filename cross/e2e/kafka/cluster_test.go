@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"

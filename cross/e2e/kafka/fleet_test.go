@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/fleet"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/await"
 )

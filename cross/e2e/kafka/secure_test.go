@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/cross/internal/apachekafka"
 	central "cistern/cross/internal/fakekafka"

@@ -15,7 +15,7 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 	"github.com/prometheus/prometheus/promql"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 )

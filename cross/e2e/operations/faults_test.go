@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/cross/internal/guarantees"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/metadata"

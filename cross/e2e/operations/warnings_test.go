@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/quorum"
 )
 

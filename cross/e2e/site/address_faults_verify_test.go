@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/packet"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"

@@ -20,7 +20,7 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/retry"
 )

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"

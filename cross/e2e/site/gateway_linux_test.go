@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/cross/internal/rig"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 

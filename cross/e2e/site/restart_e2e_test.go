@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // Tests of core_e2e_test.go and alone_e2e_test.go with more repetitions.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	settings "cistern/agent/config/siteconfig"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
 )

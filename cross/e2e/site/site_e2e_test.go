@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	central "cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/metadata"
 	"cistern/gossip/transport/sitekey"

@@ -16,7 +16,7 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/mqtt/source"
 	central "cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/guarantees"

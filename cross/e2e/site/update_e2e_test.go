@@ -15,7 +15,7 @@ import (
 
 	update "cistern/agent/rollout/upgrade"
 	updatetest "cistern/agent/rollout/upgrade/upgradetest"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // packageSite is a site whose gateways run from packages. Each has a fake installer.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/agent/fleet"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 )

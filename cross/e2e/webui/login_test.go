@@ -9,7 +9,7 @@ import (
 
 	login "cistern/agent/admin/basicauth"
 	page "cistern/agent/admin/webui"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/auth/users"
 	"cistern/cross/internal/rig/rigtest"

@@ -14,7 +14,7 @@ import (
 	"os/signal"
 
 	page "cistern/agent/admin/webui"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 func main() {

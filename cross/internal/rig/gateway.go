@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 

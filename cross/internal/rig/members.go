@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 )
 
 // StartMembers starts a site of n gateways, each with its own loopback address. It

@@ -3,7 +3,7 @@ package rig
 import (
 	"testing"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 )

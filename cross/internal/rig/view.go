@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	"cistern/segstore/forward"
 )
 

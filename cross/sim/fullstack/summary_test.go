@@ -10,7 +10,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/fleet"
 	agentsite "cistern/agent/site"
-	"cistern/agent/status"
+	status "cistern/agent/api"
 	centre "cistern/agent/uplink"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"

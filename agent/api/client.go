@@ -1,0 +1,236 @@
+package api
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"unicode/utf8"
+
+	owner "cistern/agent/host/privdrop"
+	update "cistern/agent/rollout/upgrade"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+)
+
+// Errors of a Client that can't connect.
+var (
+	ErrNotRunning  = errors.New("no gateway is running there") // at the socket
+	ErrUnreachable = errors.New("no gateway answers there")    // at the site port
+)
+
+// Client sends requests to a running gateway, through its unix socket or its site port.
+type Client struct {
+	address string // path of the socket, or host:port
+	of      string // see Of
+	http    http.Client
+}
+
+// NewClient returns a client for the gateway with that unix socket. Each request has a connection
+// of its own. Root only talks to the user who controls the socket's directory: see owner.Dial.
+func NewClient(socket string) *Client {
+	return newClient(socket, func(ctx context.Context) (net.Conn, error) {
+		return owner.Dial(ctx, &net.Dialer{Timeout: readTimeout}, socket)
+	})
+}
+
+// NewRemoteClient returns a client for the gateway with that site port. dial is
+// the Dial method of a port.Dialer.
+func NewRemoteClient(address string, dial func(ctx context.Context, address, protocol string) (net.Conn, error)) *Client {
+	return newClient(address, func(ctx context.Context) (net.Conn, error) {
+		return dial(ctx, address, Protocol)
+	})
+}
+
+func newClient(address string, dial func(context.Context) (net.Conn, error)) *Client {
+	// A gateway sends no redirects. One that was taken over must not choose the requests of a client.
+	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	return &Client{address: address, http: http.Client{CheckRedirect: noRedirect, Transport: &http.Transport{
+		DialContext:           func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
+		DisableKeepAlives:     true,
+		ExpectContinueTimeout: writeTimeout,
+	}}}
+}
+
+// Of returns a client for the status and the devices of another gateway of the site. This client's gateway asks that one.
+// With "", these are its own.
+func (c *Client) Of(gateway string) *Client {
+	other := *c
+	other.of = gateway
+	return &other
+}
+
+// read gets the answer of a path that each gateway of a site serves.
+func read[T any](ctx context.Context, c *Client, path string, q url.Values) (T, error) {
+	if c.of != "" {
+		q.Set("gateway", c.of)
+	}
+	return call[T](ctx, c, "GET "+path+"?"+q.Encode(), nil)
+}
+
+// answerBytesMax limits the size of a response. It is enough for the status of any real gateway.
+const answerBytesMax = 64 << 20
+
+// Status returns the gateway's state.
+func (c *Client) Status(ctx context.Context) (*Document, error) {
+	return read[*Document](ctx, c, "/status", url.Values{})
+}
+
+// call sends a request with body as JSON, if it is not nil, and decodes the response.
+func call[T any](ctx context.Context, c *Client, methodAndPath string, body any) (answer T, err error) {
+	method, path, _ := strings.Cut(methodAndPath, " ")
+	timeout := writeTimeout
+	if method == http.MethodPost {
+		timeout += orderTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var encoded []byte
+	if body != nil {
+		if encoded, err = json.Marshal(body); err != nil {
+			return answer, err
+		}
+	}
+	response, err := c.send(ctx, method, path, encoded)
+	if err != nil {
+		return answer, err
+	}
+	err = c.decode(response, &answer)
+	return answer, err
+}
+
+// decode decodes the JSON of a response, and closes its body.
+func (c *Client) decode(body io.ReadCloser, answer any) error {
+	defer body.Close()
+	text, err := io.ReadAll(io.LimitReader(body, answerBytesMax))
+	if err == nil {
+		err = json.Unmarshal(escapeControls(text), answer)
+	}
+	if err != nil {
+		return fmt.Errorf("answer from %s: %w", c.address, err)
+	}
+	return nil
+}
+
+// controls matches each escape sequence in JSON, and the control characters that JSON allows without one.
+var controls = regexp.MustCompile(`\\u[0-9a-fA-F]{4}|\\.|[\x{7f}-\x{9f}]`)
+
+// escapeControls replaces control characters in JSON by texts such as \x1b. Line breaks and tabs stay. So a stolen gateway
+// can't change the terminal of an operator.
+func escapeControls(text []byte) []byte {
+	return controls.ReplaceAllFunc(text, func(match []byte) []byte {
+		code, isEscape := bytes.CutPrefix(match, []byte(`\u00`))
+		if isEscape {
+			if n, _ := strconv.ParseUint(string(code), 16, 8); n < ' ' || n >= 0x7f && n <= 0x9f {
+				return append([]byte(`\\x`), code...)
+			}
+		}
+		if r, _ := utf8.DecodeRune(match); r >= 0x7f {
+			return fmt.Appendf(nil, `\\x%02x`, r)
+		}
+		return match
+	})
+}
+
+// lineBytesMax limits one line of a tail. Escaped JSON can be six times as long as the record.
+const lineBytesMax = 7 * metadata.LargeBatchBytesMax
+
+// Tail calls show for each record that matches q. It returns nil when q.Count is reached or the
+// gateway stops.
+func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) error) error {
+	body, err := c.get(ctx, "/tail?"+q.encode())
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	lines := bufio.NewScanner(body)
+	lines.Buffer(nil, lineBytesMax)
+	for lines.Scan() {
+		var line struct {
+			TailRecord
+			errorBody
+		}
+		if err := json.Unmarshal(lines.Bytes(), &line); err != nil {
+			return fmt.Errorf("tail from %s: %w", c.address, err)
+		}
+		if line.Error != "" {
+			_ = json.Unmarshal(escapeControls(lines.Bytes()), &line)
+			return errors.New(line.Error)
+		}
+		if err := show(&line.TailRecord); err != nil {
+			return err
+		}
+	}
+	if ctx.Err() != nil || errors.Is(lines.Err(), io.ErrUnexpectedEOF) {
+		return ctx.Err()
+	}
+	return lines.Err()
+}
+
+func (c *Client) get(ctx context.Context, path string) (io.ReadCloser, error) {
+	return c.send(ctx, http.MethodGet, path, nil)
+}
+
+func (c *Client) send(ctx context.Context, method, path string, body []byte) (io.ReadCloser, error) {
+	r, err := http.NewRequestWithContext(ctx, method, "http://cistern"+path, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	return c.do(r)
+}
+
+// do sends r and returns the body of the response, or the error that the response reports.
+func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
+	if user := os.Getenv("SUDO_USER"); user != "" {
+		r.Header.Set(sudoHeader, url.PathEscape(user))
+	}
+	resp, err := c.http.Do(r)
+	if outer, ok := errors.AsType[*url.Error](err); ok {
+		err = outer.Err // the text of outer has a URL with a made-up host
+	}
+	dial, isDial := errors.AsType[*net.OpError](err)
+	switch {
+	case isDial && dial.Op == "dial" && dial.Net == "tcp":
+		return nil, fmt.Errorf("%s: %w (%w)", c.address, ErrUnreachable, dial.Err)
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
+		return nil, fmt.Errorf("%s: %w", c.address, ErrNotRunning)
+	case retry.HungUp(err), err != nil && err.Error() == "http: server closed idle connection": // not exported
+		return nil, fmt.Errorf("%s: %w", c.address, ErrHungUp)
+	case err != nil:
+		return nil, fmt.Errorf("%s: %w", c.address, err)
+	case resp.StatusCode != http.StatusOK:
+		defer resp.Body.Close()
+		return nil, refusal(resp)
+	}
+	return resp.Body, nil
+}
+
+// ErrHungUp is returned if the gateway closed the connection without a response.
+var ErrHungUp = errors.New("the gateway closed the connection: it is stopping, or has too many connections")
+
+// refusal returns the error in a response.
+func refusal(r *http.Response) error {
+	var p errorBody
+	text, _ := io.ReadAll(io.LimitReader(r.Body, lineBytesMax))
+	if json.Unmarshal(escapeControls(text), &p) != nil || p.Error == "" {
+		p.Error = r.Status
+	}
+	for _, known := range []error{ErrNoSite, ErrNoUplink, update.ErrNoPackage} {
+		if p.Error == known.Error() {
+			return known
+		}
+	}
+	return errors.New(p.Error)
+}

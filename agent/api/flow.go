@@ -1,0 +1,98 @@
+package api
+
+import (
+	"time"
+
+	"cistern/gossip/metadata"
+)
+
+// Flow describes what flowed through a site before a change, from its devices to its upstream. The health check of a rollout
+// compares the site with it: see trial.HealthCheck. The zero Flow requires nothing.
+type Flow struct {
+	Clients         map[string]int64 `json:"clients,omitempty"` // connected MQTT clients, by the port of their listener
+	HasKafkaClients bool             `json:"kafka_clients,omitempty"`
+	IdleSources     []string         `json:"idle_sources,omitempty"` // URLs of the external brokers that were not connected
+	HasSources      bool             `json:"has_sources,omitempty"`  // at least one was connected
+	Rejected        []string         `json:"rejected,omitempty"`     // clients and topics whose messages or subscriptions were rejected
+	Traffic         Traffic          `json:"traffic,omitzero"`
+	ChangesACL      bool             `json:"changes_acl,omitempty"` // otherwise the change is not to blame for what an ACL denies
+	IsLimited       bool             `json:"limited,omitempty"`     // a limit kept devices out
+
+	Uplinks       int      `json:"uplinks,omitempty"`      // gateways that were connected to the upstream
+	Stuck         []string `json:"stuck,omitempty"`        // partitions that were not drained although Uplinks is not 0
+	DeadLetters   int64    `json:"dead_letters,omitempty"` // records in the dead-letter queues; -1 if they were growing
+	ReadsCommands bool     `json:"commands,omitempty"`
+}
+
+// Watching is the result of a health check that has found nothing wrong, but has not watched the site long enough yet.
+const Watching = "the health check is still watching the traffic"
+
+// Traffic says how regularly records have arrived of late.
+type Traffic struct {
+	Stored  Cadence `json:"stored,omitempty"`  // in any stream
+	Drained Cadence `json:"drained,omitempty"` // in the streams that go upstream
+}
+
+// Cadence says how regularly records arrive.
+type Cadence int
+
+// The cadences, in ascending order.
+const (
+	Silent   Cadence = iota
+	Sporadic         // some have arrived in the last minutes, but more may not follow
+	Steady           // the next one is due within a minute or two
+)
+
+// CadenceMeter finds the Cadence of a counter. The zero value is ready. It is not safe for concurrent use.
+type CadenceMeter struct {
+	last     int64
+	isSet    bool
+	arrivals []time.Time // the last times at which the counter had grown, oldest first
+}
+
+const (
+	steadyArrivals = 4 // so that a person who tries a few messages is no steady device
+	minArrivalGap  = 4 * time.Second
+	maxArrivalGap  = time.Minute
+	sporadicFor    = 2 * time.Minute
+)
+
+// Update takes the counter's value, which should happen every few seconds.
+func (m *CadenceMeter) Update(now time.Time, count int64) Cadence {
+	hasGrown := m.isSet && count > m.last
+	m.last, m.isSet = count, true
+	if n := len(m.arrivals); hasGrown && (n == 0 || now.Sub(m.arrivals[n-1]) >= minArrivalGap) {
+		m.arrivals = append(m.arrivals[max(0, n+1-steadyArrivals):], now)
+	}
+	if len(m.arrivals) == 0 {
+		return Silent
+	}
+	latest := m.arrivals[len(m.arrivals)-1]
+	silence, gap := now.Sub(latest), latest.Sub(m.arrivals[0])/(steadyArrivals-1)
+	switch {
+	case len(m.arrivals) == steadyArrivals && gap <= maxArrivalGap && silence <= 2*gap:
+		return Steady
+	case silence <= sporadicFor:
+		return Sporadic
+	}
+	return Silent
+}
+
+// Counts returns the sums of the high watermarks that this gateway knows: of all streams with the records of clients, and of
+// those among them that go upstream.
+func (d *Document) Counts() (stored, drained int64) {
+	for s, p := range d.Partitions() {
+		if s.IsOfClients() {
+			stored += p.HighWatermark
+			if !s.SiteOnly {
+				drained += p.HighWatermark
+			}
+		}
+	}
+	return stored, drained
+}
+
+// IsOfClients reports whether devices and other clients on site write to the stream, and not the gateways themselves.
+func (s *Stream) IsOfClients() bool {
+	return !metadata.IsReserved(s.Name) && !metadata.IsOfDownlink(s.Name)
+}

@@ -1,0 +1,18 @@
+package api
+
+// Dismiss ends the warnings about records that were lost, or may have been lost or duplicated: see Code.IsDismissible.
+var Dismiss = order[DismissRequest, DismissResponse](route{pattern: "POST /dismiss"})
+
+// DismissHere is the part of Dismiss that each other gateway of the site carries out, for the losses on its own disk.
+var DismissHere = order[DismissRequest, DismissResponse](route{pattern: "POST /dismiss/here", betweenGateways: true})
+
+// DismissRequest is the request of Dismiss.
+type DismissRequest struct {
+	DryRun bool `json:"dry_run,omitempty"` // only list the warnings
+}
+
+// DismissResponse is the result of Dismiss.
+type DismissResponse struct {
+	Warnings list[ActiveWarning] `json:"warnings"` // those that have ended
+	Missed   list[string]        `json:"missed"`   // gateways that keep their own warnings, each with the reason
+}

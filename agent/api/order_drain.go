@@ -1,0 +1,87 @@
+package api
+
+import (
+	"errors"
+	"time"
+)
+
+// Orders for the drain.
+var (
+	// PauseDrain stops or resumes the drain of partitions, also of those that other gateways of the site drain.
+	PauseDrain = order[PauseOrder, PauseAnswer](route{pattern: "POST /drain/pause", unavailable: ErrNoUplink, betweenGateways: true, fromPage: true})
+	// SkipDrain lets the drain of a partition leave out records.
+	SkipDrain = order[SkipOrder, SkipAnswer](route{pattern: "POST /drain/skip", unavailable: ErrNoUplink})
+	// RetryDrain sends quarantined records to the centre again.
+	RetryDrain = order[RetryOrder, RetryAnswer](route{pattern: "POST /drain/retry", unavailable: ErrNoUplink, betweenGateways: true})
+)
+
+// ErrNoUplink is returned for an order to the drain if the gateway has no uplink.
+var ErrNoUplink = errors.New("this gateway has no uplink: it buffers, and drains nothing")
+
+// AllPartitions in an order means every partition of its stream.
+const AllPartitions = -1
+
+// PauseOrder pauses or resumes the drain of partitions.
+type PauseOrder struct {
+	Stream    string `json:"stream"`         // "": every stream
+	Partition int32  `json:"partition"`      // or AllPartitions
+	On        bool   `json:"on"`             // pause; false resumes
+	Here      bool   `json:"here,omitempty"` // only the partitions that this gateway drains; otherwise it asks the other gateways of the site
+}
+
+// PauseAnswer is the result of a PauseOrder.
+type PauseAnswer struct {
+	Done      list[string]    `json:"done"`      // paused or resumed partitions
+	Elsewhere list[DrainedAt] `json:"elsewhere"` // partitions that could not be paused or resumed
+}
+
+// DrainedAt names the gateway that drains a partition.
+type DrainedAt struct {
+	Partition string `json:"partition"`
+	Gateway   string `json:"gateway"`         // "" if no gateway drains it now
+	Error     string `json:"error,omitempty"` // why the partition could not be paused or resumed
+}
+
+// String implements fmt.Stringer.
+func (d DrainedAt) String() string {
+	if d.Gateway == "" {
+		return d.Partition + " is drained by no gateway now"
+	}
+	return d.Partition + " is drained by " + d.Gateway
+}
+
+// SkipOrder lets the drain leave out all records below offset To. If To is inside a batch,
+// that batch is drained.
+type SkipOrder struct {
+	Stream    string `json:"stream"`
+	Partition int32  `json:"partition"`
+	To        int64  `json:"to"`                 // or SkipToEnd
+	Why       string `json:"why"`                // for the log
+	Try       bool   `json:"try"`                // only report the result that the order would have
+	Exported  bool   `json:"exported,omitempty"` // ignored; older command lines send it
+}
+
+// SkipToEnd stands for the high watermark at the moment of the order.
+const SkipToEnd = -1
+
+// SkipAnswer describes the records that the drain leaves out: offsets First to Next-1.
+type SkipAnswer struct {
+	First     int64     `json:"first_offset"`
+	Next      int64     `json:"next_offset"`
+	Records   int64     `json:"records"`
+	FirstTime time.Time `json:"first_time,omitzero"` // of the first record; zero if it can't be read
+	LastTime  time.Time `json:"last_time,omitzero"`  // of the last record; likewise
+}
+
+// RetryOrder sends the quarantined records of partitions again.
+type RetryOrder struct {
+	Stream    string `json:"stream"`         // "": every stream
+	Partition int32  `json:"partition"`      // or AllPartitions
+	Here      bool   `json:"here,omitempty"` // only records in this gateway's quarantine; otherwise it asks the other gateways of the site
+}
+
+// RetryAnswer is the result of a RetryOrder.
+type RetryAnswer struct {
+	Done      list[Retry]  `json:"done"`
+	Elsewhere list[string] `json:"elsewhere"` // other gateways with quarantined records that did not take the order, each with the reason
+}

@@ -1,0 +1,49 @@
+package api
+
+import (
+	"errors"
+	"time"
+)
+
+// Orders for a site. Each of its gateways takes them.
+var (
+	// Evacuate lets other gateways lead the partitions of the named one. With On false that gateway may lead again.
+	Evacuate = action[MemberOrder](route{pattern: "POST /site/evacuate", unavailable: ErrNoSite})
+	// RemoveMember removes a gateway from the site for good. Others get its replicas.
+	RemoveMember = action[MemberOrder](route{pattern: "POST /site/remove", unavailable: ErrNoSite})
+	// Elect makes another gateway the leader of a partition.
+	Elect = order[ElectOrder, ElectAnswer](route{pattern: "POST /site/elect", unavailable: ErrNoSite})
+	// Invite opens an invitation to the site: see package invite.
+	Invite = order[Invitation, Invitation](route{pattern: "POST /site/invite", unavailable: ErrNoSite})
+)
+
+// ElectOrder requests another leader of a partition.
+type ElectOrder struct {
+	Stream    string `json:"stream"`
+	Partition int32  `json:"partition"`
+	To        string `json:"to,omitempty"` // name of a gateway; "" for the replica with the most records
+	Unclean   bool   `json:"unclean"`      // the leader need not be in sync
+	Try       bool   `json:"try"`          // only report the result that the order would have
+}
+
+// ElectAnswer is the result of an ElectOrder.
+type ElectAnswer struct {
+	Leader  string `json:"leader"`
+	GivenUp string `json:"given_up"`         // text that names the offsets lost by the election; "" if none are
+	Reason  string `json:"reason,omitempty"` // why an unclean election takes this leader: the log end of each replica
+}
+
+// ErrNoSite is returned for an order to a site if the gateway has no site.
+var ErrNoSite = errors.New("this gateway is on its own: its configuration has no [site] with a key_file")
+
+// MemberOrder is the request of Evacuate and RemoveMember.
+type MemberOrder struct {
+	Name string `json:"name"` // of the gateway
+	On   bool   `json:"on"`   // evacuate; false ends an evacuation
+}
+
+// Invitation is the request of Invite, and its answer.
+type Invitation struct {
+	Valid time.Duration `json:"valid,omitempty"`
+	Code  string        `json:"code,omitempty"` // in the answer
+}

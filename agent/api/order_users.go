@@ -1,0 +1,39 @@
+package api
+
+import "cistern/bridge/auth/users"
+
+// Admin requests for the user store: see package users.
+var (
+	// PutUsers adds, changes or removes users, at all gateways of the site.
+	PutUsers = action[UserChanges](route{pattern: "POST /users", bytesMax: MaxUserChanges * (4 << 10)})
+	// GetUsers returns the users without their hashes.
+	GetUsers = query[*users.List](route{pattern: "GET /users"})
+	// ExportUsers returns the users with their hashes.
+	ExportUsers = order[struct{}, *users.List](route{pattern: "POST /users/export"})
+	// GetLogins returns the gateway's listeners that need no password, and the ACL rules of a user.
+	GetLogins = order[UserQuery, *Logins](route{pattern: "GET /logins"})
+)
+
+// UserChanges is the request of PutUsers.
+type UserChanges []users.Change
+
+// MaxUserChanges is the number of changes that fit into one request, and that a small board can verify in time.
+const MaxUserChanges = 256
+
+// UserQuery is the request of GetLogins.
+type UserQuery struct {
+	User string `json:"user"`
+}
+
+// Logins describes how clients can log in at a gateway, and has the ACL rules of one user.
+type Logins struct {
+	Anonymous   []string `json:"anonymous"`   // addresses of listeners that need no user
+	Certificate []string `json:"certificate"` // addresses of listeners that take client certificates
+	OnNetwork   bool     `json:"on_network"`  // a listener takes passwords from other machines
+
+	ACLFile     string   `json:"acl_file"`      // "" if the gateway has none
+	IsSiteACL   bool     `json:"is_site_acl"`   // ACLFile is the gateway's copy of a file in the site config
+	ACLProblem  string   `json:"acl_problem"`   // "" if all of the file can be read
+	Rules       []string `json:"rules"`         // see access.File.RulesOf
+	HasOwnRules bool     `json:"has_own_rules"` // not only patterns
+}

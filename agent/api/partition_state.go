@@ -1,0 +1,66 @@
+package api
+
+import (
+	"slices"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+)
+
+// Complete sets the state of each partition, and the time until its waiting records are sent. So the commands and the web
+// page show the same.
+func (d *Document) Complete() {
+	for s, p := range d.Partitions() {
+		rate := p.RecordsPerSecond // a mean, which stays above zero for a while after the drain has stopped
+		if d.IsHalted(p) || p.Behind != nil {
+			rate = 0
+		}
+		p.StateText, p.SecondsLeft = partitionState(d, s, p), TimeLeft(p.Backlog.Records, rate)
+	}
+}
+
+// standstill has the states of a partition that is not drained now.
+var standstill = []string{drain.StateOff, drain.StateConnecting, drain.StateRetrying, drain.StateStopped, drain.StatePaused, drain.StateMending}
+
+// IsHalted reports whether the drain of a partition has stopped, or waits for the hours of the uplink's schedule.
+func (d *Document) IsHalted(p *Partition) bool {
+	pacing := d.Uplink.Pacing
+	return slices.Contains(standstill, p.State) || p.State == drain.StatePaced && pacing != nil && !pacing.Open
+}
+
+// TimeLeft returns the seconds until the present backlog is drained, or nil if that is unknown.
+func TimeLeft(records int64, perSecond float64) *float64 {
+	seconds := 0.0
+	if records > 0 {
+		if perSecond == 0 {
+			return nil
+		}
+		seconds = float64(records) / perSecond
+	}
+	return &seconds
+}
+
+func partitionState(d *Document, s *Stream, p *Partition) string {
+	switch {
+	case d.Site != nil && p.Leader == "":
+		return "no leader"
+	case p.Paused:
+		return drain.StatePaused
+	case d.Site != nil && p.Role == RoleFollower && p.State == "":
+		return "follows " + p.Leader
+	case d.Site != nil && p.Role == "":
+		return "at " + p.Leader
+	case s.SiteOnly && p.Reason == "":
+		return "site only"
+	case p.State != "":
+		return p.State
+	case p.Drainer != "" && p.Drainer != d.Gateway.Name:
+		return "drained by " + p.Drainer
+	case p.Reason != "":
+		return "failed"
+	}
+	return "no uplink"
+}
+
+// isKept reports whether the stream has messages of devices that never go to the centre.
+func (s *Stream) isKept() bool { return s.SiteOnly && !metadata.IsReserved(s.Name) }

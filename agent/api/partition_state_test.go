@@ -1,0 +1,20 @@
+package api
+
+import (
+	"testing"
+
+	"cistern/bridge/drain"
+)
+
+func TestSecondsLeft(t *testing.T) {
+	up, backlog := drain.Uplink{State: "up"}, Backlog{Records: 3600, OldestSeconds: 7500}
+	for state, isKnown := range map[string]bool{drain.StateDraining: true, drain.StatePaused: false, drain.StateRetrying: false} {
+		p := Partition{Backlog: backlog, PartitionStatus: drain.PartitionStatus{State: state}}
+		p.RecordsPerSecond = 100
+		d := Document{Uplink: up, Streams: []Stream{{Partitions: []Partition{p}}}}
+		d.Complete()
+		if left := d.Streams[0].Partitions[0].SecondsLeft; (left != nil) != isKnown {
+			t.Errorf("%s: the time left is known: %t, want %t", state, left != nil, isKnown)
+		}
+	}
+}

@@ -1,0 +1,63 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/bridge/drain"
+)
+
+// A short age limit of a topic causes a note at once, any limit a warning when a waiting record has
+// reached half of it.
+func TestTimeLimits(t *testing.T) {
+	const day = 24 * time.Hour
+	for name, test := range map[string]struct {
+		times  drain.Times
+		oldest time.Duration
+		code   Code // "" for no warning
+		detail []string
+	}{
+		"no limit":                         {drain.Times{}, 300 * day, "", nil},
+		"Kafka's defaults, no backlog":     {drain.Times{AgeMax: 7 * day, Setting: "retention.ms"}, 0, TimesNotKept, []string{"retention.ms=-1`"}},
+		"a long limit":                     {drain.Times{AgeMax: 90 * day, Setting: "retention.ms"}, 3 * day, "", nil},
+		"unreadable settings":              {drain.Times{AgeMax: 7 * day}, 0, TimesNotKept, []string{"can't be read", "DescribeConfigs"}},
+		"unreadable settings, an outage":   {drain.Times{AgeMax: 7 * day}, 4 * day, TimeLimitNear, nil},
+		"Kafka's defaults, a short outage": {drain.Times{AgeMax: 7 * day, Setting: "retention.ms"}, 3 * day, TimesNotKept, nil},
+		"Kafka's defaults, a long outage": {drain.Times{AgeMax: 7 * day, Setting: "retention.ms"}, 4 * day, TimeLimitNear,
+			[]string{`topic "plant" deletes records that are older than 7d`, "mqtt/3, oldest 4d", "--entity-name plant --add-config retention.ms="}},
+		"a short limit": {drain.Times{AgeMax: day, Setting: "message.timestamp.before.max.ms"}, 0, TimesNotKept,
+			[]string{`topic "plant" takes no records older than 1d`, "`kafka-configs.sh --bootstrap-server kafka1:9092 --alter", "message.timestamp.before.max.ms=9223372036854775807`"}},
+		"a short limit, and an outage": {drain.Times{AgeMax: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, TimeLimitNear, nil},
+		"timestamps are replaced": {drain.Times{Replaced: true, Setting: "message.timestamp.type"}, 0, TimesNotKept,
+			[]string{`topic "plant" replaces the timestamp of each record by the time of its arrival`, "message.timestamp.type=CreateTime"}},
+		"settings not known yet":            {drain.Times{Replaced: true}, 0, "", nil},
+		"a limit of another kind of centre": {drain.Times{AgeMax: day, Setting: "max_age"}, 0, TimesNotKept, []string{`topic "plant" takes no records older than 1d0h (mqtt)`}},
+	} {
+		p := Partition{Partition: 3, Backlog: Backlog{OldestSeconds: test.oldest.Seconds()}}
+		p.Target, p.Times = "plant/7", test.times
+		var h Health
+		warnOfTimes(&h, &Document{Uplink: drain.Uplink{Brokers: []string{"kafka1:9092"}}, Streams: []Stream{{Name: "mqtt", Partitions: []Partition{p}}}})
+		active := h.Active()
+		if test.code == "" && len(active) > 0 || test.code != "" && (len(active) != 1 || active[0].Code != test.code) {
+			t.Errorf("%s: got %+v, want %q", name, active, test.code)
+			continue
+		}
+		for _, want := range test.detail {
+			if !strings.Contains(active[0].Detail, want) {
+				t.Errorf("%s: got detail %q, want %q in it", name, active[0].Detail, want)
+			}
+		}
+	}
+}
+
+func TestClockWarning(t *testing.T) {
+	for seconds, want := range map[int64]string{0: "", 30: "", 7199: "about 2h0m ahead of", -600: "about 10m behind"} {
+		h := new(Health)
+		warnOfClock(h, &drain.Uplink{ClockAheadSeconds: seconds})
+		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(ClockWrong)) != (want != "") || !strings.Contains(got, want) {
+			t.Errorf("%d s: got %s, want %q", seconds, got, want)
+		}
+	}
+}
