@@ -14,16 +14,16 @@ import (
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/admin/bundle"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
-	report "cistern/agent/health"
+	"cistern/agent/config/siteconfig"
+	"cistern/agent/health"
 	"cistern/agent/host/clock"
 	"cistern/agent/host/process"
-	trial "cistern/agent/rollout"
+	"cistern/agent/rollout"
 	"cistern/agent/site"
-	status "cistern/agent/api"
-	centre "cistern/agent/uplink"
-	access "cistern/bridge/auth/acl"
+	"cistern/agent/uplink"
+	"cistern/bridge/auth/acl"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/downlink"
@@ -33,7 +33,7 @@ import (
 	"cistern/bridge/mqtt/source"
 	"cistern/firmware/board"
 	"cistern/gossip/base/incident"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
 )
@@ -41,7 +41,7 @@ import (
 // Agent runs one gateway. It runs once.
 type Agent struct {
 	config         config.Config
-	settingsFolder *settings.Folder // nil in tests
+	settingsFolder *siteconfig.Folder // nil in tests
 	version        string
 	log            *slog.Logger
 	recent         *bundle.Log // the latest lines of log
@@ -49,7 +49,7 @@ type Agent struct {
 	started        time.Time
 	clock          *clock.Clock
 	today          func() time.Time // for the uplink's hours; nil except in tests
-	health         *status.Health
+	health         *api.Health
 	metrics        *metrics.Set
 	logins         certs.Logins
 	board          *board.Board
@@ -58,7 +58,7 @@ type Agent struct {
 
 	// The parts, in the order in which open makes them.
 	store        *segstore.Store
-	flashShares  *share.Flash
+	flashShares  *quota.Flash
 	relay        *relay.Relay // nil on a standalone gateway
 	instanceID   string       // see newInstanceID
 	dataDisk     board.Disk   // at the start
@@ -72,17 +72,17 @@ type Agent struct {
 	auditedFiles *audit.FileWatch
 	tables       tables
 	retained     *retained.Index
-	caughtUp     chan struct{}   // see runRetained
-	settings     *trial.Settings // nil without settingsFolder
-	updates      *trial.Updates  // nil if the gateway does not run from the Debian package
+	caughtUp     chan struct{}     // see runRetained
+	settings     *rollout.Settings // nil without settingsFolder
+	updates      *rollout.Updates  // nil if the gateway does not run from the Debian package
 	userStore    *users.Store
-	users        *users.Verifier         // of MQTT and Kafka clients
-	acls         map[string]*access.File // by path, see config.MQTT.ACLFiles
+	users        *users.Verifier      // of MQTT and Kafka clients
+	acls         map[string]*acl.File // by path, see config.MQTT.ACLFiles
 	kafka        kafkaServer
-	outbox       *centre.Outbox
+	outbox       *uplink.Outbox
 	downlink     *downlink.Downlink
-	reporter     *report.Reporter
-	status       *status.Server
+	reporter     *health.Reporter
+	status       *api.Server
 
 	// serve makes these, mqtt last. Other goroutines read them only when mqtt has a server.
 	routing  routing
@@ -99,7 +99,7 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 	incidents := new(incident.Recorder)
 	log = incidents.Watch(keepRecent(log, recent))
 	return &Agent{config: c, version: version, log: log, recent: recent, incidents: incidents,
-		clock: clock.New(clock.Machine()), health: &status.Health{Log: log}, metrics: metrics.NewSet(), board: new(board.Board)}
+		clock: clock.New(clock.Machine()), health: &api.Health{Log: log}, metrics: metrics.NewSet(), board: new(board.Board)}
 }
 
 // uplinkName returns the uplink's addresses for the log.
@@ -124,7 +124,7 @@ var ErrInUse = errors.New("another gateway uses this data folder")
 // hardware or in another folder.
 func (a *Agent) newInstanceID() string {
 	folder, _ := filepath.Abs(a.config.Gateway.Data) // "" without a working directory
-	return report.ShortID(fmt.Sprintf("%x %s %s", a.store.ID(), board.HardwareID("/"), folder))
+	return health.ShortID(fmt.Sprintf("%x %s %s", a.store.ID(), board.HardwareID("/"), folder))
 }
 
 // origin implements message.Origin. Copies of a card share the store ID, but have other names.

@@ -16,9 +16,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -108,7 +108,7 @@ func TestRunAndStop(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := status.NewClient(socket).Status(t.Context())
+	d, err := api.NewClient(socket).Status(t.Context())
 	if err != nil || len(d.MQTT.Listeners) != 1 || d.Uplink.State != "none" || len(d.Streams) != 1 {
 		t.Fatalf("got status %+v, %v; want a listener, a stream and no uplink", d, err)
 	}
@@ -205,7 +205,7 @@ func (a *Agent) openFor(t *testing.T) {
 	})
 }
 
-func (a *Agent) Status() *status.Document { return a.reporter.Status() }
+func (a *Agent) Status() *api.Document { return a.reporter.Status() }
 
 // append appends a record, and waits until it is confirmed.
 func (a *Agent) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
@@ -223,7 +223,7 @@ func TestAgentFeedsManager(t *testing.T) {
 	a := newAgent(t, "")
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- Run(ctx, a.config, new(settings.Folder), "test", a.log) }()
+	go func() { done <- Run(ctx, a.config, new(siteconfig.Folder), "test", a.log) }()
 	await := func(want string) {
 		for {
 			switch state := next(); state {

@@ -9,7 +9,7 @@ import (
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -29,7 +29,7 @@ func auditedFiles(c *config.Config) (paths []string) {
 	}
 	for _, f := range c.Files() {
 		decidesAccess := strings.HasSuffix(f.Key, ".acl_file") || f.Key == "site.key_file" || f.Key == "status.password_file"
-		if decidesAccess && !settings.HasFile(c.Gateway.Data, f.Path) {
+		if decidesAccess && !siteconfig.HasFile(c.Gateway.Data, f.Path) {
 			paths = append(paths, f.Path)
 		}
 	}

@@ -16,10 +16,10 @@ import (
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 
-	settings "cistern/agent/config/siteconfig"
-	report "cistern/agent/health"
+	"cistern/agent/api"
+	"cistern/agent/config/siteconfig"
+	"cistern/agent/health"
 	"cistern/agent/host/process"
-	status "cistern/agent/api"
 	"cistern/firmware/board"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/retry"
@@ -75,14 +75,14 @@ func (g *boardGateway) sendEvent(k board.EventKind) time.Time {
 }
 
 // awaitReady waits until devices can connect, and returns the status.
-func (g *boardGateway) awaitReady() (d *status.Document) {
+func (g *boardGateway) awaitReady() (d *api.Document) {
 	g.Helper()
 	socket, err := g.config.SocketPath()
 	if err != nil {
 		g.Fatal(err)
 	}
 	await.True(g.T, func() bool {
-		d, err = status.NewClient(socket).Status(g.Context())
+		d, err = api.NewClient(socket).Status(g.Context())
 		return err == nil && len(d.MQTT.Listeners) > 0 && d.Board != nil
 	}, "the gateway to be up")
 	return d
@@ -172,7 +172,7 @@ func TestPowerFailsWithStalledDevice(t *testing.T) {
 	startBoardGateway(t, "", nil).failWithStalledDevice()
 }
 
-func (g *boardGateway) failWithStalledDevice() *status.PowerFail {
+func (g *boardGateway) failWithStalledDevice() *api.PowerFail {
 	c, err := net.Dial("tcp", g.awaitReady().MQTT.Listeners[0].Address)
 	if err != nil {
 		g.Fatal(err)
@@ -208,7 +208,7 @@ func storedValues(t *testing.T, g *boardGateway) map[string]bool {
 		t.Errorf("after the stop: got journal %+v, want a clean one", o)
 	}
 	values := map[string]bool{}
-	err := a.status.Gatherer.Tail(t.Context(), status.TailQuery{Filter: "#", Beginning: true}, func(r *status.TailRecord) error {
+	err := a.status.Gatherer.Tail(t.Context(), api.TailQuery{Filter: "#", Beginning: true}, func(r *api.TailRecord) error {
 		values[*r.Value] = true
 		return nil
 	})
@@ -300,12 +300,12 @@ led = { name = "nonexistent" }
 `)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- Run(ctx, a.config, new(settings.Folder), "test", slog.New(slog.DiscardHandler)) }()
+	go func() { ended <- Run(ctx, a.config, new(siteconfig.Folder), "test", slog.New(slog.DiscardHandler)) }()
 	g := &boardGateway{T: t, Agent: a}
 	var detail string
 	await.True(t, func() bool {
 		for _, w := range g.awaitReady().Health {
-			if w.Code == status.BoardPart {
+			if w.Code == api.BoardPart {
 				detail = w.Detail
 			}
 		}
@@ -334,7 +334,7 @@ func TestBoardStopHandsOver(t *testing.T) {
 }
 
 // stopFor stops g1 for an event of its board, and returns the saved power failure.
-func (g *restartedGateway) stopFor(k board.EventKind) *status.PowerFail {
+func (g *restartedGateway) stopFor(k board.EventKind) *api.PowerFail {
 	g.t.Helper()
 	at := time.Now()
 	g.cancel(stopOrder{board.Event{Kind: k, At: at}})
@@ -342,7 +342,7 @@ func (g *restartedGateway) stopFor(k board.EventKind) *status.PowerFail {
 	if _, leads, _ := g.metadata(); leads != 0 {
 		g.t.Errorf("after %s, g1 leads %d partitions, want none", k, leads)
 	}
-	p := report.LastPowerFail(g.config.Gateway.Data)
+	p := health.LastPowerFail(g.config.Gateway.Data)
 	if isPowerFail := k == board.PowerFailed; isPowerFail != (p != nil) || isPowerFail && (!p.Clean || !p.At.Equal(at)) {
 		g.t.Fatalf("saved power failure after %s: got %+v, want a clean one only after %s", k, p, board.PowerFailed)
 	}

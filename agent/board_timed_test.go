@@ -6,13 +6,13 @@ import (
 	"testing"
 	"time"
 
-	report "cistern/agent/health"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/health"
 	"cistern/firmware/board"
 )
 
 // checkClean checks the time until a clean stop after a power failure. A UPS may not last longer than goal.
-func checkClean(t *testing.T, what string, p *status.PowerFail, goal time.Duration) {
+func checkClean(t *testing.T, what string, p *api.PowerFail, goal time.Duration) {
 	t.Helper()
 	took := time.Duration(p.CleanSeconds * float64(time.Second))
 	t.Logf("figure: clean after a power failure, %s: %s, goal %s", what, took, goal)
@@ -25,7 +25,7 @@ func TestTimedPowerFails(t *testing.T) {
 	useReleasedLimits(t, limits...)
 	g := startBoardGateway(t, "", nil)
 	g.failUnderLoad()
-	checkClean(t, "under load", report.LastPowerFail(g.config.Gateway.Data), powerFailStop.part+powerFailStop.commit+powerFailStop.store)
+	checkClean(t, "under load", health.LastPowerFail(g.config.Gateway.Data), powerFailStop.part+powerFailStop.commit+powerFailStop.store)
 }
 
 func TestTimedPowerFailsWithStalledDevice(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
@@ -90,7 +90,7 @@ func (a *Agent) storeState(s stateTopic, state string) bool {
 		return false
 	}
 	if s.from != "" {
-		r.Headers = append([]batch.RecordHeader{{Key: message.HeaderSource, Value: []byte(s.from)}}, r.Headers...)
+		r.Headers = append([]batch.RecordHeader{{Key: record.HeaderSource, Value: []byte(s.from)}}, r.Headers...)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), stateTimeout)
 	defer cancel()

@@ -8,14 +8,14 @@ import (
 	"syscall"
 	"testing"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -114,7 +114,7 @@ func startBridge(t *testing.T, a *Agent) (address string, stop func()) {
 }
 
 func (a *Agent) isBridged() bool {
-	isSubscribing := slices.ContainsFunc(a.sourceStatus(), func(s status.Source) bool { return len(s.Subscriptions) == 0 })
+	isSubscribing := slices.ContainsFunc(a.sourceStatus(), func(s api.Source) bool { return len(s.Subscriptions) == 0 })
 	return a.outbox.UplinkState() == drain.UplinkUp && !isSubscribing
 }
 
@@ -129,8 +129,8 @@ func (a *Agent) storedIn(t *testing.T, stream string) (all []string) {
 		await.NoError(t, err)
 		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
 			await.NoError(t, err)
-			text := fmt.Sprintf("%s=%s", message.TopicOf(&r), r.Value)
-			if slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == message.HeaderSnapshot }) {
+			text := fmt.Sprintf("%s=%s", record.TopicOf(&r), r.Value)
+			if slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == record.HeaderSnapshot }) {
 				text += " snapshot"
 			}
 			all, next = append(all, text), r.Offset+1
@@ -200,17 +200,17 @@ func TestRetainedValuesOfSource(t *testing.T) {
 	remote.publish("a=1 retained", "b=1 retained")
 	a := newAgent(t, fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'in'\nqos = 0\ntopics = ['a', 'b']", broker))
 	stop := run(t, a)
-	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 2 })
+	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 2 })
 	remote.publish("a=1 retained", "a=1 retained")
-	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 4 })
+	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 4 })
 	stop()
 
 	remote.publish("b=2 retained") // with QoS 0, the broker does not queue it
 	a = New(a.config, "test", testLog(t))
 	run(t, a)
-	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 1 && s.SkippedRetained == 1 })
+	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 1 && s.SkippedRetained == 1 })
 	remote.publish("a=1 retained")
-	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 2 })
+	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 2 })
 	got := a.storedIn(t, metadata.DefaultStream)
 	slices.Sort(got[:2])
 	if want := []string{"a=1 snapshot", "b=1 snapshot", "a=1", "a=1", "b=2 snapshot", "a=1"}; !slices.Equal(got, want) {
@@ -248,7 +248,7 @@ func TestRetainedValuesAfterOutage(t *testing.T) {
 	a = New(a.config, "test", testLog(t))
 	address, _ = startBridge(t, a)
 	remote.expect("up/door=open retained", "set=new retained")
-	a.awaitSource(t, func(s *status.Source) bool { return s.SkippedRetained == 1 })
+	a.awaitSource(t, func(s *api.Source) bool { return s.SkippedRetained == 1 })
 	await.True(t, func() bool { return strings.HasSuffix(strings.Join(a.storedIn(t, config.LocalStream), " "), "link=1") }, "the state on site")
 	connectPeer(t, address, "set", "link").expect("set=new retained", "link=1 retained")
 }
@@ -261,7 +261,7 @@ func TestBacklogKeepsNewerValuesOfBroker(t *testing.T) {
 	a := newAgent(t, bridgeConfig(broker, "topics = [{ filter = '#', direction = 'both' }]"))
 	remote.publish("old=1 retained")
 	_, stop := startBridge(t, a) // leaves a session
-	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 1 })
+	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 1 })
 	stop()
 
 	offline := a.config

@@ -13,13 +13,13 @@ import (
 
 	"cistern/gossip/base/sys"
 
-	login "cistern/agent/admin/basicauth"
+	"cistern/agent/admin/basicauth"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	report "cistern/agent/health"
+	"cistern/agent/health"
 	"cistern/agent/host/listen"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/agent/site"
-	status "cistern/agent/api"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/drain/preflight"
@@ -45,15 +45,15 @@ func Check(c config.Config) (warnings []string, err error) {
 			warnings = append(warnings, problem.Error())
 		}
 	}
-	if warning := report.InputWarning(&c); warning != "" {
+	if warning := health.InputWarning(&c); warning != "" {
 		warnings = append(warnings, warning)
 	}
-	if warning := report.ZoneWarning(&c.Uplink); warning != "" {
+	if warning := health.ZoneWarning(&c.Uplink); warning != "" {
 		warnings = append(warnings, warning)
 	}
 	warnings = slices.Concat(warnings, site.FloatingWarnings(&c), exposedFiles(&c))
 	if ignored := c.Ignored(); len(ignored) > 0 {
-		warnings = append(warnings, status.OptionsIgnored.Warning().Title+": "+strings.Join(ignored, ", "))
+		warnings = append(warnings, api.OptionsIgnored.Warning().Title+": "+strings.Join(ignored, ", "))
 	}
 	if _, err := openACLs(&c.MQTT); err != nil {
 		return nil, err
@@ -63,7 +63,7 @@ func Check(c config.Config) (warnings []string, err error) {
 		listeners[c.MQTT.Listeners[i].Address] = &c.MQTT.Listeners[i].Server
 	}
 	if files := c.Status.Files; files.CertFile != "" {
-		if _, err := login.Open(files); err != nil {
+		if _, err := basicauth.Open(files); err != nil {
 			return nil, fmt.Errorf("status http: %w", err)
 		}
 	}
@@ -100,7 +100,7 @@ func TryUpstream(ctx context.Context, c config.Config) (preflight.Report, error)
 // not errors, since Mosquitto's files often have such permissions.
 func exposedFiles(c *config.Config) (warnings []string) {
 	uid := os.Getuid()
-	if dataOwner, ok := owner.Of(c.Gateway.Data); ok && uid == 0 { // root checks for the service
+	if dataOwner, ok := privdrop.Of(c.Gateway.Data); ok && uid == 0 { // root checks for the service
 		uid = dataOwner
 	}
 	note := func(file, danger string) {
@@ -125,8 +125,8 @@ func exposed(file, danger string, uid int) string {
 		return ""
 	}
 	cure := sys.ProtectCommand(file)
-	fileOwner, _ := owner.Of(file)
-	folderOwner, _ := owner.Of(filepath.Dir(file))
+	fileOwner, _ := privdrop.Of(file)
+	folderOwner, _ := privdrop.Of(filepath.Dir(file))
 	isGateways := fileOwner == uid || folderOwner == uid || sys.SameFile(filepath.Dir(file), config.PackageFolder)
 	if uid != 0 && !isGateways {
 		cure = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and name that in the configuration", uid, sys.ShellQuote(file))
@@ -147,7 +147,7 @@ func CheckStart(c config.Config) (running bool, errs []error) {
 		errs = append(errs, err)
 	}
 	// The service may have the capability for low ports, and only root can see which program has a port.
-	taken, _ := owner.AsRoot(func() ([]error, error) { return listen.Try(&a.config, running), nil })
+	taken, _ := privdrop.AsRoot(func() ([]error, error) { return listen.Try(&a.config, running), nil })
 	return running, slices.DeleteFunc(append(errs, taken...), func(err error) bool { return err == nil })
 }
 
@@ -176,7 +176,7 @@ func (a *Agent) checkStore() (running bool, err error) {
 // CheckOwner returns an error for each secret file that the owner of the data folder can't read. The gateway runs as
 // this user. A check by root needs this, since root can read all files.
 func CheckOwner(c *config.Config) []error {
-	uid, ok := owner.Of(c.Gateway.Data)
+	uid, ok := privdrop.Of(c.Gateway.Data)
 	if os.Getuid() != 0 || !ok || uid == 0 {
 		return nil
 	}
@@ -187,9 +187,9 @@ func CheckOwner(c *config.Config) []error {
 func checkReadable(uid int, secrets []string) (errs []error) {
 	for _, file := range secrets {
 		info, err := os.Stat(file)
-		if has, ok := owner.Of(file); err == nil && ok && has != uid && info.Mode()&0o044 == 0 {
-			name := owner.Name(uid)
-			errs = append(errs, fmt.Errorf("%s belongs to %s, and the gateway, which runs as %s, can't read it: chown -h %s %s", file, owner.Name(has), name, name, sys.ShellQuote(file)))
+		if has, ok := privdrop.Of(file); err == nil && ok && has != uid && info.Mode()&0o044 == 0 {
+			name := privdrop.Name(uid)
+			errs = append(errs, fmt.Errorf("%s belongs to %s, and the gateway, which runs as %s, can't read it: chown -h %s %s", file, privdrop.Name(has), name, name, sys.ShellQuote(file)))
 		}
 	}
 	return errs

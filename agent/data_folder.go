@@ -8,10 +8,10 @@ import (
 	"path/filepath"
 	"strings"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/host/listen"
 	"cistern/agent/host/process"
-	status "cistern/agent/api"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/atomicfile"
 	"cistern/segstore/vfs"
@@ -35,7 +35,7 @@ func (a *Agent) prepareContainer() error {
 	}
 	c := &a.config
 	if mounts, err := os.ReadFile("/proc/self/mounts"); err == nil && !isOnVolume(c.Gateway.Data, string(mounts)) {
-		a.health.Set(status.DataInContainer, "%s is on no volume", c.Gateway.Data)
+		a.health.Set(api.DataInContainer, "%s is on no volume", c.Gateway.Data)
 	}
 	for _, address := range listen.Addresses(&a.config) {
 		if address.Network == "tcp" && admission.IsLoopback(address.HostPort) {
@@ -83,8 +83,8 @@ func (a *Agent) checkDataFolder() error {
 		return nil
 	}
 	if process.IsService() {
-		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete confirmed records", data, kind), Cure: status.DataInMemory.Warning().Advice}
+		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete confirmed records", data, kind), Cure: api.DataInMemory.Warning().Advice}
 	}
-	a.health.Set(status.DataInMemory, "%s is on %s", data, kind)
+	a.health.Set(api.DataInMemory, "%s is on %s", data, kind)
 	return nil
 }

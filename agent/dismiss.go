@@ -6,16 +6,16 @@ import (
 	"fmt"
 	"slices"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 // dismiss carries out status.Dismiss. The site's metadata come last: a gateway reports its own losses again until it has dismissed them.
-func (a *Agent) dismiss(ctx context.Context, r status.DismissRequest) (status.DismissResponse, error) {
+func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissResponse, error) {
 	if !a.hasPeers() {
 		return a.dismissHere(ctx, r)
 	}
 	if err := a.site.CheckMajority(); err != nil {
-		return status.DismissResponse{}, err
+		return api.DismissResponse{}, err
 	}
 	response, err := a.dismissHere(ctx, r)
 	if err != nil {
@@ -27,13 +27,13 @@ func (a *Agent) dismiss(ctx context.Context, r status.DismissRequest) (status.Di
 			others = append(others, m.Name)
 		}
 	}
-	ask := func(c *status.Client) (status.DismissResponse, error) { return status.DismissHere.Send(ctx, c, r) }
-	for _, reply := range status.Ask(a.site, others, ask) {
+	ask := func(c *api.Client) (api.DismissResponse, error) { return api.DismissHere.Send(ctx, c, r) }
+	for _, reply := range api.Ask(a.site, others, ask) {
 		if reply.Err != nil {
 			response.Missed = append(response.Missed, fmt.Sprintf("%s (%v)", reply.Gateway, reply.Err))
 		}
 		for _, w := range reply.Answer.Warnings {
-			if !slices.ContainsFunc(response.Warnings, func(known status.ActiveWarning) bool { return known.Code == w.Code }) {
+			if !slices.ContainsFunc(response.Warnings, func(known api.ActiveWarning) bool { return known.Code == w.Code }) {
 				response.Warnings = append(response.Warnings, w)
 			}
 		}
@@ -45,8 +45,8 @@ func (a *Agent) dismiss(ctx context.Context, r status.DismissRequest) (status.Di
 }
 
 // dismissHere carries out status.DismissHere.
-func (a *Agent) dismissHere(_ context.Context, r status.DismissRequest) (response status.DismissResponse, err error) {
-	response.Warnings = slices.DeleteFunc(a.reporter.Status().Health, func(w status.ActiveWarning) bool { return !w.Code.IsDismissible() })
+func (a *Agent) dismissHere(_ context.Context, r api.DismissRequest) (response api.DismissResponse, err error) {
+	response.Warnings = slices.DeleteFunc(a.reporter.Status().Health, func(w api.ActiveWarning) bool { return !w.Code.IsDismissible() })
 	if r.DryRun {
 		return response, nil
 	}

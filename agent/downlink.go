@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/downlink"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
@@ -86,7 +86,7 @@ func (a *Agent) reliableTime() (now time.Time, isKnown bool) {
 
 // answer implements downlink.Config.Answer.
 func (a *Agent) answer(ctx context.Context, topic string, payload []byte) ([]byte, error) {
-	if topic != downlink.RequestPrefix+settings.OrderTopic || a.settings == nil {
+	if topic != downlink.RequestPrefix+siteconfig.OrderTopic || a.settings == nil {
 		return nil, errors.New("the gateway knows no such request")
 	}
 	return a.settings.TakeOrder(ctx, payload)
@@ -96,12 +96,12 @@ func (a *Agent) answer(ctx context.Context, topic string, payload []byte) ([]byt
 const documentsTimeout = 2 * time.Second
 
 // documents implements trial.Gateway.Documents.
-func (a *Agent) documents(ctx context.Context) []*status.Document {
+func (a *Agent) documents(ctx context.Context) []*api.Document {
 	ctx, cancel := context.WithTimeout(ctx, documentsTimeout)
 	defer cancel()
-	all := []*status.Document{a.reporter.Status()}
-	others := all[0].Site.Names(func(m *status.Member) bool { return !m.Self && m.State == status.MemberAlive })
-	for _, reply := range status.Ask(a.site, others, func(c *status.Client) (*status.Document, error) { return c.Status(ctx) }) {
+	all := []*api.Document{a.reporter.Status()}
+	others := all[0].Site.Names(func(m *api.Member) bool { return !m.Self && m.State == api.MemberAlive })
+	for _, reply := range api.Ask(a.site, others, func(c *api.Client) (*api.Document, error) { return c.Status(ctx) }) {
 		if reply.Err == nil && reply.Answer != nil {
 			all = append(all, reply.Answer)
 		}

@@ -21,12 +21,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/host/clock"
-	status "cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
@@ -91,7 +91,7 @@ func (a *Agent) awaitCounts(t *testing.T, want downlink.Counts) {
 	}
 }
 
-func (a *Agent) awaitWarning(t *testing.T, code status.Code) {
+func (a *Agent) awaitWarning(t *testing.T, code api.Code) {
 	t.Helper()
 	await.True(t, func() bool { return a.hasWarning(code) }, "the warning %s", code)
 }
@@ -304,7 +304,7 @@ func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 	for name, value := range m.Properties.Users() {
 		properties = append(properties, fmt.Sprintf("%s=%s", name, value))
 	}
-	if want := []string{message.HeaderCommand + "=1"}; !slices.Equal(properties, want) {
+	if want := []string{record.HeaderCommand + "=1"}; !slices.Equal(properties, want) {
 		t.Errorf("got the user properties %q, want %q", properties, want)
 	}
 	if expiry := time.Duration(m.Properties.Number(packet.MessageExpiryInterval, 0)) * time.Second; expiry < 23*time.Hour || expiry > 24*time.Hour {
@@ -366,8 +366,8 @@ func TestCommandsThatAreRejected(t *testing.T) {
 		s.expect(string(r.Headers[len(r.Headers)-1].Value), want)
 	}
 	a.awaitCounts(t, downlink.Counts{Stored: 1, Delivered: 1, Rejected: 16, Expired: 2})
-	a.awaitWarning(t, status.CommandsRejected)
-	a.awaitWarning(t, status.CommandsUndelivered)
+	a.awaitWarning(t, api.CommandsRejected)
+	a.awaitWarning(t, api.CommandsUndelivered)
 
 	// No one on site can write to the Kafka topics of receipts, of this site or another.
 	for _, stream := range []string{receiptsTopic, receiptsTopic + "-9"} {
@@ -601,7 +601,7 @@ func TestTwoSitesWithOneName(t *testing.T) {
 		return first.downlink.Status().HasNamesake || second.downlink.Status().HasNamesake
 	}, "a gateway to notice the other one")
 	await.True(t, func() bool {
-		return first.hasWarning(status.CommandsShared) || second.hasWarning(status.CommandsShared)
+		return first.hasWarning(api.CommandsShared) || second.hasWarning(api.CommandsShared)
 	}, "the warning")
 }
 
@@ -723,7 +723,7 @@ func TestCommandsWaitForTheTime(t *testing.T) {
 	isSynced := new(atomic.Bool)
 	a, _ = runWithClock(t, a.config, isSynced)
 	door, press := newPress(t, a, "door", "door/state"), newPress(t, a, "press", "")
-	a.awaitWarning(t, status.CommandsAwaitTime)
+	a.awaitWarning(t, api.CommandsAwaitTime)
 	door.say("door/state", "other topics go on", false)
 	door.expect("other topics go on")
 	door.say("press/set", "stop", false)
@@ -829,7 +829,7 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 			s.send(newCommand("a/set", "new"))
 			p.expect("new")
 			s.expect("new", "delivered")
-			a.awaitWarning(t, status.CommandsHeldBack)
+			a.awaitWarning(t, api.CommandsHeldBack)
 			if test.isRestored && test.hasGroup {
 				s.expect("pending in the image", "unknown the site's disk is an old image")
 			}

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/await"
 
@@ -40,9 +40,9 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 		a := New(c, "test", testLog(t))
 		stop := run(t, a)
 		a.awaitMQTT(t)
-		key = status.ReportKey("default", c.Gateway.Name, a.instanceID)
+		key = api.ReportKey("default", c.Gateway.Name, a.instanceID)
 		delete(reader.latest, key)
-		reader.await("report of "+key, func(latest map[string]*status.Report) bool { return latest[key] != nil })
+		reader.await("report of "+key, func(latest map[string]*api.Report) bool { return latest[key] != nil })
 		await.True(t, func() bool { return string(a.store.State().Get("reports/key")) == a.instanceID+key }, "the former key to be deleted")
 		stop()
 		return key
@@ -55,7 +55,7 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 	first.Gateway.Name = "hall"
 	want[0] = runOnce(first)
 	slices.Sort(want)
-	reader.await(fmt.Sprint("reports of exactly ", want), func(latest map[string]*status.Report) bool {
+	reader.await(fmt.Sprint("reports of exactly ", want), func(latest map[string]*api.Report) bool {
 		return slices.Equal(want, slices.DeleteFunc(slices.Sorted(maps.Keys(latest)), func(key string) bool { return latest[key] == nil }))
 	})
 }

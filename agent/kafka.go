@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"cistern/agent/host/listen"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/kafka/group"
 	"cistern/gossip/metadata"
@@ -32,7 +32,7 @@ func (a *Agent) openKafka() error {
 		Image: a.site.Image, Leader: a.site.Forward, Producers: a.site.Replicas.Producers,
 		Self:   func() metadata.NodeID { self, _ := a.site.Replicas.Self(); return self },
 		Logs:   func(p metadata.PartitionID) (broker.Log, error) { return a.site.Logs.Open(p) },
-		Shaper: shape.New(shape.Config{BootAt: a.bootTimes.BootAt, Logger: a.log}),
+		Shaper: rebatch.New(rebatch.Config{BootAt: a.bootTimes.BootAt, Logger: a.log}),
 		Groups: a.kafka.groups, Offsets: offsets,
 		CreateStream: a.createStream, Folder: a.config.Gateway.Data, Size: a.sizeOf,
 		Logger: a.log,

@@ -3,11 +3,11 @@ package agent
 import (
 	"context"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
-	status "cistern/agent/api"
-	access "cistern/bridge/auth/acl"
+	"cistern/bridge/auth/acl"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
@@ -42,21 +42,21 @@ func (a *Agent) verifierIfUsers() mqtt.Authenticator {
 }
 
 // handleUsers lets a server carry out the admin requests for users.
-func (a *Agent) handleUsers(s *status.Server) {
-	status.PutUsers.Handle(s, func(ctx context.Context, changes status.UserChanges) error { return a.userStore.Put(ctx, changes...) })
-	status.GetUsers.Handle(s, func(context.Context) (*users.List, error) { return a.userStore.List(false), nil })
-	status.ExportUsers.Handle(s, func(context.Context, struct{}) (*users.List, error) { return a.userStore.List(true), nil })
-	status.GetLogins.Handle(s, func(_ context.Context, q status.UserQuery) (*status.Logins, error) {
+func (a *Agent) handleUsers(s *api.Server) {
+	api.PutUsers.Handle(s, func(ctx context.Context, changes api.UserChanges) error { return a.userStore.Put(ctx, changes...) })
+	api.GetUsers.Handle(s, func(context.Context) (*users.List, error) { return a.userStore.List(false), nil })
+	api.ExportUsers.Handle(s, func(context.Context, struct{}) (*users.List, error) { return a.userStore.List(true), nil })
+	api.GetLogins.Handle(s, func(_ context.Context, q api.UserQuery) (*api.Logins, error) {
 		return a.describeLogins(q.User), nil
 	})
 }
 
 // openACLs reads the ACL files, and returns them by their paths. A gateway does not start with an invalid one: it has no
 // earlier rules to fall back to, and without any it would acknowledge and reject every message.
-func openACLs(m *config.MQTT) (map[string]*access.File, error) {
-	acls := map[string]*access.File{}
+func openACLs(m *config.MQTT) (map[string]*acl.File, error) {
+	acls := map[string]*acl.File{}
 	for _, path := range m.ACLFiles() {
-		acls[path] = access.Open(path)
+		acls[path] = acl.Open(path)
 		if err := acls[path].Problem(); err != nil {
 			return nil, err
 		}
@@ -79,10 +79,10 @@ func isOpen(anonymous, loopback bool, s *certs.Server) bool {
 }
 
 // describeLogins carries out status.GetLogins.
-func (a *Agent) describeLogins(user string) *status.Logins {
+func (a *Agent) describeLogins(user string) *api.Logins {
 	c := &a.config
 	m := &c.MQTT
-	l := &status.Logins{ACLFile: m.ACLFile, IsSiteACL: settings.HasFile(c.Gateway.Data, m.ACLFile)}
+	l := &api.Logins{ACLFile: m.ACLFile, IsSiteACL: siteconfig.HasFile(c.Gateway.Data, m.ACLFile)}
 	if acl := a.acls[m.ACLFile]; acl != nil {
 		if err := acl.Problem(); err != nil {
 			l.ACLProblem = err.Error()

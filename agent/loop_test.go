@@ -13,7 +13,7 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
@@ -101,17 +101,17 @@ func startReading(t *testing.T, broker, more string) (*Agent, string) {
 	a := newAgent(t, fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'in'\ntopics = ['plant/#']\n%s", broker, more))
 	run(t, a)
 	next() // the gateway is ready
-	a.awaitSource(t, func(s *status.Source) bool { return len(s.Subscriptions) > 0 })
+	a.awaitSource(t, func(s *api.Source) bool { return len(s.Subscriptions) > 0 })
 	return a, a.Status().MQTT.Listeners[0].Address
 }
 
-func (a *Agent) awaitSource(t *testing.T, is func(*status.Source) bool) {
+func (a *Agent) awaitSource(t *testing.T, is func(*api.Source) bool) {
 	t.Helper()
 	await.True(t, func() bool { return a.mqtt.Load() != nil && is(&a.sourceStatus()[0]) }, "the state of the source")
 }
 
-func (a *Agent) hasWarning(code status.Code) bool {
-	return slices.ContainsFunc(a.Status().Health, func(w status.ActiveWarning) bool { return w.Code == code })
+func (a *Agent) hasWarning(code api.Code) bool {
+	return slices.ContainsFunc(a.Status().Health, func(w api.ActiveWarning) bool { return w.Code == code })
 }
 
 // The uplink's broker is also a source. Both sides repeat a payload, and send the same one.
@@ -137,7 +137,7 @@ func TestCentreIsAlsoSource(t *testing.T) {
 			centre, device := observe(t, broker), observe(t, address)
 			device.publish("x", "x")
 			centre.publish("open", "x")
-			a.awaitSource(t, func(s *status.Source) bool {
+			a.awaitSource(t, func(s *api.Source) bool {
 				return s.Returned == c.returned && s.Committed == int64(len(strings.Fields(c.onSite))-2)
 			})
 			device.publish("end")
@@ -147,8 +147,8 @@ func TestCentreIsAlsoSource(t *testing.T) {
 			if got := device.until("end"); got != c.onSite {
 				t.Errorf("on site: got %q, want %q", got, c.onSite)
 			}
-			if got := a.hasWarning(status.SourceLoop); got != c.isV311 {
-				t.Errorf("%s is active: %v", status.SourceLoop, got)
+			if got := a.hasWarning(api.SourceLoop); got != c.isV311 {
+				t.Errorf("%s is active: %v", api.SourceLoop, got)
 			}
 		})
 	}
@@ -187,8 +187,8 @@ func TestBridgeOfSource(t *testing.T) {
 			a, _ := startReading(t, broker.Address, fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'", address))
 			broker.Stop(syscall.SIGKILL) // its bridge may wait for seconds, since it came too early
 			broker.Restart()
-			a.awaitSource(t, func(s *status.Source) bool { return s.SessionsLost == 1 && len(s.Subscriptions) > 0 })
-			await.True(t, func() bool { return a.hasWarning(status.BridgeLoop) }, "the warning")
+			a.awaitSource(t, func(s *api.Source) bool { return s.SessionsLost == 1 && len(s.Subscriptions) > 0 })
+			await.True(t, func() bool { return a.hasWarning(api.BridgeLoop) }, "the warning")
 			there, device := observe(t, broker.Address), observe(t, address)
 			there.publish("x", "end")
 			if got := device.until("end"); got != "x" {
@@ -218,7 +218,7 @@ func TestRetainedMessagesComeAlong(t *testing.T) {
 	a := newAgent(t, localStream+fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'cistern'\ntopics = ['#']", broker))
 	stop := run(t, a)
 	a.awaitMQTT(t)
-	a.awaitSource(t, func(s *status.Source) bool { return s.Committed == 3 })
+	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 3 })
 	stop()
 	c := a.config
 	c.MQTT.Sources = nil

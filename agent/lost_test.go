@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/incident"
@@ -32,21 +32,21 @@ func TestLostRecordWarning(t *testing.T) {
 	if _, err := a.store.Log(p).Read(1, nil, 1); err == nil {
 		t.Fatal("the damaged record can be read")
 	}
-	lost := func(w status.ActiveWarning) bool {
-		return w.Code == status.RecordsLost && strings.HasPrefix(w.Detail, "1 record of mqtt/0 (offset 1; ")
+	lost := func(w api.ActiveWarning) bool {
+		return w.Code == api.RecordsLost && strings.HasPrefix(w.Detail, "1 record of mqtt/0 (offset 1; ")
 	}
 	if d := a.Status(); !slices.ContainsFunc(d.Health, lost) {
-		t.Errorf("got warnings %+v, want %s", d.Health, status.RecordsLost)
+		t.Errorf("got warnings %+v, want %s", d.Health, api.RecordsLost)
 	}
 	stop()
 	a = New(a.config, "test", testLog(t))
 	stop = run(t, a)
 	a.awaitMQTT(t)
 	if d := a.Status(); !slices.ContainsFunc(d.Health, lost) {
-		t.Errorf("after a restart: got warnings %+v, want %s", d.Health, status.RecordsLost)
+		t.Errorf("after a restart: got warnings %+v, want %s", d.Health, api.RecordsLost)
 	}
-	if r, err := a.dismiss(t.Context(), status.DismissRequest{}); err != nil || !slices.ContainsFunc(r.Warnings, lost) {
-		t.Errorf("dismiss: got %+v, %v, want %s", r, err, status.RecordsLost)
+	if r, err := a.dismiss(t.Context(), api.DismissRequest{}); err != nil || !slices.ContainsFunc(r.Warnings, lost) {
+		t.Errorf("dismiss: got %+v, %v, want %s", r, err, api.RecordsLost)
 	}
 	stop()
 	a = New(a.config, "test", testLog(t))
@@ -59,8 +59,8 @@ func TestLostRecordWarning(t *testing.T) {
 		a.append(t, p, batch.Record{Value: []byte("lost later")})
 	}
 	a.store.AddLoss(p, 2, 2)
-	if d := a.Status(); !hasWarning(d, status.RecordsLost) {
-		t.Errorf("after another loss: got warnings %+v, want %s", d.Health, status.RecordsLost)
+	if d := a.Status(); !hasWarning(d, api.RecordsLost) {
+		t.Errorf("after another loss: got warnings %+v, want %s", d.Health, api.RecordsLost)
 	}
 }
 
@@ -110,13 +110,13 @@ func TestDamagedJournal(t *testing.T) {
 
 			run(t, a)
 			a.awaitMQTT(t)
-			var d *status.Document
+			var d *api.Document
 			await.True(t, func() bool {
 				d = a.Status()
 				return len(d.Streams) > 0 && d.Streams[0].Partitions[0].State == drain.StateIdle && d.Streams[0].Lost+d.Uplink.Records == records
 			}, "each record to be at the centre, or lost")
 			lost := d.Streams[0].Lost
-			warned := slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == status.RecordsLost })
+			warned := slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.RecordsLost })
 			if lost > damage.most || lost > 0 != (damage.most > 0) || warned != (lost > 0) {
 				t.Errorf("%d records are lost, want %d at most; got a warning: %v", lost, damage.most, warned)
 			}
@@ -124,7 +124,7 @@ func TestDamagedJournal(t *testing.T) {
 				t.Errorf("offline check: got %d lost records, want %d; problems: %q", m, lost, checked.Problems)
 			}
 			var metrics bytes.Buffer
-			if err := status.WriteMetrics(&metrics, d); err != nil || !strings.Contains(metrics.String(), fmt.Sprintf("cistern_records_lost_total{stream=\"mqtt\",partition=\"0\"} %d\n", lost)) {
+			if err := api.WriteMetrics(&metrics, d); err != nil || !strings.Contains(metrics.String(), fmt.Sprintf("cistern_records_lost_total{stream=\"mqtt\",partition=\"0\"} %d\n", lost)) {
 				t.Errorf("the metrics don't have %d lost records (%v)", lost, err)
 			}
 		})
@@ -185,10 +185,10 @@ func TestIncidentOutlastsRestart(t *testing.T) {
 	a.log.Error("the journal ends too early", incident.DiskDamage.Attr())
 	a.reporter.Poll()
 	stop = restart(stop)
-	if d := a.Status(); !hasWarning(d, status.JournalIncomplete) || !strings.HasSuffix(d.Summary.Text, "Messages may be lost.") {
-		t.Errorf("after a restart: got %q with %+v, want %s", d.Summary.Text, d.Health, status.JournalIncomplete)
+	if d := a.Status(); !hasWarning(d, api.JournalIncomplete) || !strings.HasSuffix(d.Summary.Text, "Messages may be lost.") {
+		t.Errorf("after a restart: got %q with %+v, want %s", d.Summary.Text, d.Health, api.JournalIncomplete)
 	}
-	if _, err := a.dismiss(t.Context(), status.DismissRequest{}); err != nil {
+	if _, err := a.dismiss(t.Context(), api.DismissRequest{}); err != nil {
 		t.Fatal(err)
 	}
 	restart(stop)

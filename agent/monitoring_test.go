@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/firmware/board"
 )
 
@@ -74,10 +74,10 @@ func fill(v reflect.Value) {
 }
 
 // metricsOf returns the text of /metrics.
-func (a *Agent) metricsOf(t *testing.T, d *status.Document) string {
+func (a *Agent) metricsOf(t *testing.T, d *api.Document) string {
 	t.Helper()
 	var b bytes.Buffer
-	if err := status.WriteMetrics(&b, d, a.metrics); err != nil {
+	if err := api.WriteMetrics(&b, d, a.metrics); err != nil {
 		t.Fatal(err)
 	}
 	return b.String()
@@ -89,10 +89,10 @@ func TestMetricsPage(t *testing.T) {
 	a := newAgent(t, "[kafka]\nlisten = '127.0.0.1:0'")
 	defer run(t, a)()
 	next() // the gateway is ready
-	var d status.Document
+	var d api.Document
 	fill(reflect.ValueOf(&d).Elem())
 	d.Board.Disks[0].PreEOL, d.Board.Disks[0].Recent.Seconds = board.PreEOLNormal, 1e6
-	d.Storage.Forecast.State = status.ForecastSteady
+	d.Storage.Forecast.State = api.ForecastSteady
 	text := a.metricsOf(t, &d)
 
 	metrics := regexp.MustCompile(`(?m)^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n\w+(?:\{(.*)\})? `).FindAllStringSubmatch(text, -1)
@@ -130,12 +130,12 @@ func TestMetricsPage(t *testing.T) {
 // TestWarningRules compares the alert rules of the warnings with package status.
 func TestWarningRules(t *testing.T) {
 	var rules strings.Builder
-	for _, w := range status.Warnings {
+	for _, w := range api.Warnings {
 		wait, severity := "15m", "warning" // longer than a restart or an election
 		switch w.Severity {
-		case status.Info:
+		case api.Info:
 			continue // nothing has to be done
-		case status.Failing:
+		case api.Failing:
 			wait, severity = "5m", "critical"
 		}
 		name := "Cistern"

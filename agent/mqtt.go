@@ -8,16 +8,16 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"cistern/agent/api"
 	"cistern/agent/host/process"
-	status "cistern/agent/api"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/record"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	floating "cistern/gossip/vip"
+	"cistern/gossip/vip"
 	"cistern/segstore/ingest"
 )
 
@@ -39,7 +39,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 		c.Relay = a.relay.Send
 		c.VirtualIP = a.config.Site.Floating().Addr()
 		c.TrackVirtual = func(client netip.AddrPort, port uint16, isOpen bool) {
-			a.site.Floating.Track(floating.Connection{Client: client, Port: port}, isOpen)
+			a.site.Floating.Track(vip.Connection{Client: client, Port: port}, isOpen)
 		}
 	}
 	if a.config.MQTTHasUsers() {
@@ -70,7 +70,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	for _, warning := range exposedFiles(&a.config) {
 		a.log.Warn(warning)
 	}
-	a.health.Update(status.AnonymousListener, len(open) > 0, "%s", strings.Join(open, ", "))
+	a.health.Update(api.AnonymousListener, len(open) > 0, "%s", strings.Join(open, ", "))
 	a.sessions = a.newSessions(&server)
 	c.Sessions = a.sessions
 	server = mqtt.New(c)
@@ -83,7 +83,7 @@ func (a *Agent) startRelay(parts *supervisor) {
 		return
 	}
 	a.relay = relay.New(relay.Config{Peers: a.site.Peers, Dial: a.site.Port.Dial, Dropped: fanout.MissedCounter(a.metrics), Logger: a.log,
-		Deliver: func(u message.Unstored) {
+		Deliver: func(u record.Unstored) {
 			if server := a.mqtt.Load(); server != nil {
 				server.DeliverUnstored(u)
 			}
@@ -111,7 +111,7 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 }
 
 // forgetDevice carries out status.ForgetDevice.
-func (a *Agent) forgetDevice(ctx context.Context, o status.DeviceOrder) error {
+func (a *Agent) forgetDevice(ctx context.Context, o api.DeviceOrder) error {
 	server := a.mqtt.Load()
 	if server == nil {
 		return errors.New("this gateway does not serve devices yet: try again when `cistern status` shows it running")
@@ -135,7 +135,7 @@ func (a *Agent) disconnectDevices() {
 
 // listenerFault implements site.Config.ListenerFault.
 func (a *Agent) listenerFault() string {
-	if slices.ContainsFunc(a.health.Active(), func(w status.ActiveWarning) bool { return w.Code == status.CertificateUnusable }) {
+	if slices.ContainsFunc(a.health.Active(), func(w api.ActiveWarning) bool { return w.Code == api.CertificateUnusable }) {
 		return "this gateway's certificate for devices can't be used"
 	}
 	return ""
@@ -171,4 +171,4 @@ func (m *mqttServer) Recovered(client, user, address string) {
 	}
 }
 
-func (m *mqttServer) reportShortage(s share.Shortage) { m.Report(mqtt.ShareProblem(s)) }
+func (m *mqttServer) reportShortage(s quota.Shortage) { m.Report(mqtt.ShareProblem(s)) }

@@ -8,20 +8,20 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/agent/admin/backup"
-	login "cistern/agent/admin/basicauth"
+	"cistern/agent/admin/basicauth"
 	"cistern/agent/admin/tail"
-	page "cistern/agent/admin/webui"
+	"cistern/agent/admin/webui"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	report "cistern/agent/health"
+	"cistern/agent/health"
 	"cistern/agent/host/clock"
-	trial "cistern/agent/rollout"
+	"cistern/agent/rollout"
 	"cistern/agent/site"
-	status "cistern/agent/api"
-	centre "cistern/agent/uplink"
+	"cistern/agent/uplink"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/export"
 	"cistern/firmware/board"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
@@ -41,7 +41,7 @@ func (a *Agent) openStore() error {
 	if err != nil {
 		return err
 	}
-	a.store, a.flashShares = store, share.NewFlash(store.Stats().MaxBytes, a.mqtt.reportShortage)
+	a.store, a.flashShares = store, quota.NewFlash(store.Stats().MaxBytes, a.mqtt.reportShortage)
 	a.instanceID, a.dataDisk = a.newInstanceID(), board.DiskOf(a.config.Gateway.Data)
 	o := store.Opened()
 	a.log.Info("journal open", "segments", o.Segments, "scanned", o.Scanned, "damaged", o.Damaged, "clean", o.Clean,
@@ -54,7 +54,7 @@ func (a *Agent) dataFolder() *site.Folder {
 	return &site.Folder{Config: &a.config, Store: a.store, Logger: a.log,
 		SaveTables: func() error { return errors.Join(a.saveRetained(), users.Carry(a.store, a.config.Gateway.Data)) },
 		SaveCursors: func(before, image *metadata.Image) error {
-			return centre.SaveCursors(a.store, a.config.Gateway.Name, before, image)
+			return uplink.SaveCursors(a.store, a.config.Gateway.Name, before, image)
 		}}
 }
 
@@ -102,16 +102,16 @@ func (a *Agent) openIngest() error {
 }
 
 func (a *Agent) openTrials() error {
-	g := trial.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, IsListening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
+	g := rollout.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, IsListening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
 		Now: a.reliableTime, Documents: a.documents, Audit: a.audit.Add}
 	g.RecentTopics = func(ctx context.Context) map[string]string { return a.tailSource().RecentTopics(ctx) }
 	if a.hasPeers() {
 		g.Site = a.site
 	}
 	if a.settingsFolder != nil {
-		a.settings = trial.OpenSettings(g, a.settingsFolder, a.openTable)
+		a.settings = rollout.OpenSettings(g, a.settingsFolder, a.openTable)
 	}
-	a.updates = trial.NewUpdates(g)
+	a.updates = rollout.NewUpdates(g)
 	return nil
 }
 
@@ -120,13 +120,13 @@ func (a *Agent) tailSource() *tail.Source {
 }
 
 // newOutbox returns the outbox of this gateway. It opens nothing yet.
-func (a *Agent) newOutbox() *centre.Outbox {
-	c := centre.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
+func (a *Agent) newOutbox() *uplink.Outbox {
+	c := uplink.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
 		Origin: a.origin, Retained: committedRetained{a}, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, IsAlone: !a.hasPeers(), Logger: a.log}
 	if s := a.site; s != nil {
 		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
 	}
-	return centre.New(c)
+	return uplink.New(c)
 }
 
 func (a *Agent) openOutbox() error {
@@ -135,17 +135,17 @@ func (a *Agent) openOutbox() error {
 }
 
 func (a *Agent) openReporter() error {
-	c := report.Config{
+	c := health.Config{
 		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
 		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.ownIngest, Flash: a.flashShares, Budget: a.budget,
 		Outbox: a.outbox, Poster: a.outbox.Poster(), Logins: &a.logins, Retained: a.retained, Kafka: a.kafka.Server, Settings: a.settings.Describe,
 		Downlink: a.downlinkStatus, Incidents: a.incidents, OpenError: a.site.ReplicaError, AuditError: a.audit.Problem,
-		Servers: func() *report.Servers {
+		Servers: func() *health.Servers {
 			server := a.mqtt.Load()
 			if server == nil {
 				return nil
 			}
-			return &report.Servers{MQTT: server, Sessions: a.sessions, Login: a.status.Login, Sources: a.sourceStatus, RefusedKept: a.refused.count()}
+			return &health.Servers{MQTT: server, Sessions: a.sessions, Login: a.status.Login, Sources: a.sourceStatus, RefusedKept: a.refused.count()}
 		},
 	}
 	c.WriteBudget, c.WriteBudgetWhy = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
@@ -155,15 +155,15 @@ func (a *Agent) openReporter() error {
 	if a.updates != nil {
 		c.LastUpdate = a.updates.Last
 	}
-	a.reporter = report.New(c)
+	a.reporter = health.New(c)
 	return nil
 }
 
 // newStatusServer returns a status server with only its addresses and its login.
-func newStatusServer(c *config.Config) (s *status.Server, err error) {
-	s = &status.Server{HTTP: c.Status.HTTP, Hosts: c.Status.Hosts}
+func newStatusServer(c *config.Config) (s *api.Server, err error) {
+	s = &api.Server{HTTP: c.Status.HTTP, Hosts: c.Status.Hosts}
 	if s.Socket, err = c.SocketPath(); err == nil && c.Status.Files.CertFile != "" {
-		s.Login, err = login.Open(c.Status.Files)
+		s.Login, err = basicauth.Open(c.Status.Files)
 	}
 	return s, err
 }
@@ -176,28 +176,28 @@ func (a *Agent) openStatus() error {
 	}
 	reports := a.reporter.Reports
 	s.Gateway, s.Sets, s.Bundle, s.Log = a.otherGateway, []*metrics.Set{a.metrics}, a.bundleParts(), a.log
-	s.Page, s.ReportEvery, s.Audit = page.Handler(reports), reports.Interval(), a.audit
+	s.Page, s.ReportEvery, s.Audit = webui.Handler(reports), reports.Interval(), a.audit
 	s.Gatherer = struct {
-		*report.Reporter
+		*health.Reporter
 		*tail.Source
 	}{a.reporter, a.tailSource()}
 	s.Transfer = struct {
-		*centre.Outbox
+		*uplink.Outbox
 		*export.Destination
 	}{a.outbox, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.hasPeers()}}
 
-	status.ForgetDevice.Handle(s, a.forgetDevice)
+	api.ForgetDevice.Handle(s, a.forgetDevice)
 	a.handleUsers(s)
-	status.Dismiss.Handle(s, a.dismiss)
-	status.DismissHere.Handle(s, a.dismissHere)
+	api.Dismiss.Handle(s, a.dismiss)
+	api.DismissHere.Handle(s, a.dismissHere)
 	a.outbox.HandleOrders(s)
 	if a.hasPeers() {
 		a.site.HandleOrders(s)
 	}
 	if a.settings != nil {
 		a.settings.HandleOrders(s)
-		status.GetBackup.Handle(s, a.backup)
-		status.PrepareRestore.Handle(s, a.backup)
+		api.GetBackup.Handle(s, a.backup)
+		api.PrepareRestore.Handle(s, a.backup)
 	}
 	if a.updates != nil {
 		a.updates.HandleOrders(s)
@@ -207,7 +207,7 @@ func (a *Agent) openStatus() error {
 }
 
 // otherGateway returns a client for another gateway of the site, or nil for the name of this gateway.
-func (a *Agent) otherGateway(name string) (*status.Client, error) {
+func (a *Agent) otherGateway(name string) (*api.Client, error) {
 	if name == a.config.Gateway.Name {
 		return nil, nil
 	}

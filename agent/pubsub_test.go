@@ -10,8 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
@@ -181,7 +181,7 @@ func TestLocalControlWithFullDisk(t *testing.T) {
 	checkLocalControl(t, a, a)
 	await.True(t, func() bool {
 		fillDisk(t, a) // repacking may have made a little room
-		return a.hasWarning(status.DiskFullRefusing)
+		return a.hasWarning(api.DiskFullRefusing)
 	}, "the warning")
 	end()
 

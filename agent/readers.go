@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/source"
 	"cistern/gossip/metadata"
@@ -141,13 +141,13 @@ func (r *reader) status() source.Status {
 }
 
 // sourceStatus returns the status of external brokers.
-func (a *Agent) sourceStatus() []status.Source {
-	out := []status.Source{}
+func (a *Agent) sourceStatus() []api.Source {
+	out := []api.Source{}
 	for _, r := range a.readers {
-		out = append(out, status.Source{Status: r.status(), Reader: a.site.Reader(r.config.URL)})
+		out = append(out, api.Source{Status: r.status(), Reader: a.site.Reader(r.config.URL)})
 	}
 	if s := a.bridge.Load(); s != nil && a.outbox.HasBridgeID() {
-		out = append(out, status.Source{Status: s.Status()})
+		out = append(out, api.Source{Status: s.Status()})
 	}
 	return out
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
@@ -71,7 +71,7 @@ func TestReplacedTimestampWarning(t *testing.T) {
 	sendOld := func() {
 		t.Helper()
 		a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Value: []byte("22"), Timestamp: time.Now().AddDate(0, 0, -14).UnixMilli()})
-		await.True(t, func() bool { return a.hasWarning(status.TimestampsReplaced) }, "the warning")
+		await.True(t, func() bool { return a.hasWarning(api.TimestampsReplaced) }, "the warning")
 	}
 	sendOld()
 	stop()
@@ -81,9 +81,9 @@ func TestReplacedTimestampWarning(t *testing.T) {
 	if d := a.Status(); d.Summary.IsWell || d.Retimed.Streams["mqtt"] != 1 {
 		t.Errorf("after a restart: got %q with %+v, want a warning about 1 record", d.Summary.Text, d.Retimed)
 	}
-	_, err := a.dismiss(t.Context(), status.DismissRequest{})
+	_, err := a.dismiss(t.Context(), api.DismissRequest{})
 	await.NoError(t, err)
-	if a.hasWarning(status.TimestampsReplaced) {
+	if a.hasWarning(api.TimestampsReplaced) {
 		t.Error("the warning stays after its dismissal")
 	}
 	sendOld()

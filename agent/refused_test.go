@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/export"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -31,13 +31,13 @@ func TestRefusedMessages(t *testing.T) {
 		a.refuse(t, topic, []byte("2"))
 	}
 	for _, test := range []struct {
-		q    status.TailQuery
+		q    api.TailQuery
 		want []string
 	}{
-		{status.TailQuery{Filter: "#", Beginning: true}, []string{"0/0 a/x=1"}},
-		{status.TailQuery{Filter: "#", Beginning: true, Stream: "mqtt"}, []string{"0/0 a/x=1"}},
-		{status.TailQuery{Filter: "#", Beginning: true, Stream: metadata.RefusedStream}, []string{"0/0 $aws/things=2", "0/1 a/+=2", "0/2 =2"}},
-		{status.TailQuery{Filter: "$aws/#", Beginning: true, Stream: metadata.RefusedStream}, []string{"0/0 $aws/things=2"}},
+		{api.TailQuery{Filter: "#", Beginning: true}, []string{"0/0 a/x=1"}},
+		{api.TailQuery{Filter: "#", Beginning: true, Stream: "mqtt"}, []string{"0/0 a/x=1"}},
+		{api.TailQuery{Filter: "#", Beginning: true, Stream: metadata.RefusedStream}, []string{"0/0 $aws/things=2", "0/1 a/+=2", "0/2 =2"}},
+		{api.TailQuery{Filter: "$aws/#", Beginning: true, Stream: metadata.RefusedStream}, []string{"0/0 $aws/things=2"}},
 	} {
 		if got := tailed(t, a, test.q); !slices.Equal(got, test.want) {
 			t.Errorf("%+v: got %q, want %q", test.q, got, test.want)
@@ -74,7 +74,7 @@ func TestRefusedMessagesAreBounded(t *testing.T) {
 	}
 	log := a.store.Log(refusedPartition)
 	await.True(t, func() bool { return log.Bytes() <= refusedBytes+2<<20 }, "the oldest refused messages to be deleted")
-	if got := tailed(t, a, status.TailQuery{Filter: "#", Beginning: true}); len(got) != 1 {
+	if got := tailed(t, a, api.TailQuery{Filter: "#", Beginning: true}); len(got) != 1 {
 		t.Errorf("other records: got %q, want 1", got)
 	}
 	stop()

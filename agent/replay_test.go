@@ -14,23 +14,23 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/drain/replay"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/export"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
 // replay runs a replay through the admin API, and returns its last report.
-func (a *Agent) replay(ctx context.Context, r status.ReplayRequest) (last status.ReplayProgress, err error) {
-	err = status.NewClient(a.status.Socket).Replay(ctx, r, func(p status.ReplayProgress) { last = p })
+func (a *Agent) replay(ctx context.Context, r api.ReplayRequest) (last api.ReplayProgress, err error) {
+	err = api.NewClient(a.status.Socket).Replay(ctx, r, func(p api.ReplayProgress) { last = p })
 	return last, err
 }
 
@@ -76,18 +76,18 @@ func TestReplayOnSite(t *testing.T) {
 	}
 	awaitDrained(t, 16, g0, g1.Agent)
 
-	_, err := g0.replay(t.Context(), status.ReplayRequest{Stream: "mqt"})
+	_, err := g0.replay(t.Context(), api.ReplayRequest{Stream: "mqt"})
 	wantError(t, err, `there is no stream "mqt"`)
-	_, err = g0.replay(t.Context(), status.ReplayRequest{Until: began})
+	_, err = g0.replay(t.Context(), api.ReplayRequest{Until: began})
 	wantError(t, err, `stream "mqtt" has records from `+began.UTC().Format("2006-01-02T15:04:05.000Z"))
 	for _, log := range g0.store.Logs() {
 		if p := log.Partition(); metadata.IsTable(p.Stream) { // it may have secrets
-			_, err = g0.replay(t.Context(), status.ReplayRequest{Partitions: []metadata.PartitionID{p}})
+			_, err = g0.replay(t.Context(), api.ReplayRequest{Partitions: []metadata.PartitionID{p}})
 			wantError(t, err, "is not drained by this gateway")
 		}
 	}
 
-	got, err := g0.replay(t.Context(), status.ReplayRequest{Since: began.Add(time.Minute), Until: began.Add(4 * time.Minute)})
+	got, err := g0.replay(t.Context(), api.ReplayRequest{Since: began.Add(time.Minute), Until: began.Add(4 * time.Minute)})
 	if want := (replay.Progress{Records: 8, Sent: 8}); err != nil || !reflect.DeepEqual(got.Progress, want) {
 		t.Fatalf("replay: got %+v, %v; want %+v", got.Progress, err, want)
 	}
@@ -95,7 +95,7 @@ func TestReplayOnSite(t *testing.T) {
 	for _, r := range consume(t, broker, 24) {
 		list := replayed
 		if len(r.Headers) == 1 {
-			list, r.Headers = want, append(r.Headers, kgo.RecordHeader{Key: message.HeaderReplayed, Value: []byte(got.ID)})
+			list, r.Headers = want, append(r.Headers, kgo.RecordHeader{Key: record.HeaderReplayed, Value: []byte(got.ID)})
 			if value := string(r.Value); value != "1" && value != "2" {
 				continue
 			}
@@ -107,12 +107,12 @@ func TestReplayOnSite(t *testing.T) {
 	}
 
 	// A gateway that stops during a replay makes it incomplete.
-	_, err = g0.outbox.PauseDrain(t.Context(), status.PauseOrder{Partition: status.AllPartitions, On: true})
+	_, err = g0.outbox.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: true})
 	await.NoError(t, err)
 	g0.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: began.UnixMilli()})
 	ctx, interrupt := context.WithCancel(await.Context(t))
 	isStopped := false
-	err = status.NewClient(g0.status.Socket).Replay(ctx, status.ReplayRequest{}, func(p status.ReplayProgress) {
+	err = api.NewClient(g0.status.Socket).Replay(ctx, api.ReplayRequest{}, func(p api.ReplayProgress) {
 		if got = p; !p.Searching && !isStopped {
 			isStopped = true
 			g1.stop()
@@ -148,13 +148,13 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 
 	// The pause holds the replay until it has begun at both gateways.
 	pause := func(on bool) {
-		_, err := g0.outbox.PauseDrain(t.Context(), status.PauseOrder{Partition: status.AllPartitions, On: on})
+		_, err := g0.outbox.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
 		await.NoError(t, err)
 	}
 	pause(true)
-	var got status.ReplayProgress
+	var got api.ReplayProgress
 	waiting := ""
-	err := status.NewClient(g0.status.Socket).Replay(await.Context(t), status.ReplayRequest{}, func(p status.ReplayProgress) {
+	err := api.NewClient(g0.status.Socket).Replay(await.Context(t), api.ReplayRequest{}, func(p api.ReplayProgress) {
 		if got = p; !p.Searching && p.Waiting != "" && waiting == "" {
 			waiting = p.Waiting
 			uplinks[1].Close()
@@ -170,7 +170,7 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 		t.Fatalf("got %+v, %v; want the problem %q", got, err, want)
 	}
 	await.True(t, func() bool { // the drains may still be moving
-		got, err = g0.replay(await.Context(t), status.ReplayRequest{})
+		got, err = g0.replay(await.Context(t), api.ReplayRequest{})
 		return err == nil && got.Sent == 4
 	}, "a new replay to send all records")
 }
@@ -200,13 +200,13 @@ func TestStreamWithoutTopic(t *testing.T) {
 	a = New(c, "test", testLog(t))
 	end = run(t, a)
 	a.awaitMQTT(t)
-	await.True(t, func() bool { return a.hasWarning(status.DrainStopped) }, "the warning")
+	await.True(t, func() bool { return a.hasWarning(api.DrainStopped) }, "the warning")
 	check("while the gateway runs", true)
-	got, err := a.replay(t.Context(), status.ReplayRequest{Stream: "alarm"})
+	got, err := a.replay(t.Context(), api.ReplayRequest{Stream: "alarm"})
 	if err != nil || !strings.HasPrefix(strings.Join(got.Problems, "\n"), "alarm/0: the drain has stopped, with 1 record") {
 		t.Errorf("replay: got %+v, %v; want a problem for the stream", got, err)
 	}
-	_, err = a.replay(t.Context(), status.ReplayRequest{Stream: "mqtt"})
+	_, err = a.replay(t.Context(), api.ReplayRequest{Stream: "mqtt"})
 	wantError(t, err, `stream "mqtt" is empty`)
 	end()
 
@@ -235,14 +235,14 @@ func TestReplayOfDeletedRange(t *testing.T) {
 	}
 	start := log.StartOffset()
 	oldest := began.Add(time.Duration(start) * time.Second)
-	for _, r := range []status.ReplayRequest{{Since: began}, {Since: began, Until: oldest}} {
+	for _, r := range []api.ReplayRequest{{Since: began}, {Since: began, Until: oldest}} {
 		got, err := a.replay(t.Context(), r)
 		if wantError(t, err, "retention has deleted", "--since "+oldest.UTC().Format("2006-01-02T15:04:05.000Z")); got.ID != "" {
 			t.Errorf("the replay has begun: %+v", got)
 		}
 	}
 	until := oldest.Add(2 * time.Second)
-	for _, r := range []status.ReplayRequest{{Since: oldest, Until: until}, {Since: began, Until: until, Force: true}, {Until: until}} {
+	for _, r := range []api.ReplayRequest{{Since: oldest, Until: until}, {Since: began, Until: until, Force: true}, {Until: until}} {
 		if got, err := a.replay(t.Context(), r); err != nil || got.Sent != 2 {
 			t.Errorf("%+v on a full disk: got %+v, %v; want 2 records sent", r, got, err)
 		}
@@ -259,7 +259,7 @@ func TestReplayToMQTTUpstream(t *testing.T) {
 	device.publish("1", "2")
 	awaitDrained(t, 2, a)
 	for range 2 {
-		if got, err := a.replay(t.Context(), status.ReplayRequest{}); err != nil || got.Sent != 2 {
+		if got, err := a.replay(t.Context(), api.ReplayRequest{}); err != nil || got.Sent != 2 {
 			t.Fatalf("got %+v, %v; want 2 records sent", got, err)
 		}
 	}
@@ -292,7 +292,7 @@ func TestReplayThroughAnotherGateway(t *testing.T) {
 			publisher := observe(t, first.awaitMQTT(t))
 			publisher.publish("OPEN")
 			awaitDrained(t, 1, first)
-			replayed, err := first.replay(t.Context(), status.ReplayRequest{})
+			replayed, err := first.replay(t.Context(), api.ReplayRequest{})
 			await.NoError(t, err)
 			publisher.publish("end")
 			if got := device.until("end"); got != "OPEN" {
@@ -306,7 +306,7 @@ func TestReplayThroughAnotherGateway(t *testing.T) {
 				one, rest, err = batch.Next(rest)
 				for r := range batch.Records(one, batch.DecodedBytesMax) {
 					for _, h := range r.Headers {
-						if h.Key == message.HeaderReplayed {
+						if h.Key == record.HeaderReplayed {
 							marked = append(marked, fmt.Sprintf("%s %s %s", r.Key, r.Value, h.Value))
 						}
 					}
@@ -344,7 +344,7 @@ func TestCopiesReachNoDevice(t *testing.T) {
 	await.NoError(t, subscribers["away"].leave())
 	delete(subscribers, "away")
 
-	retain := batch.RecordHeader{Key: message.HeaderRetain, Value: []byte("1")}
+	retain := batch.RecordHeader{Key: record.HeaderRetain, Value: []byte("1")}
 	old := []batch.Record{
 		{Key: []byte("door/set"), Value: []byte("OPEN")},
 		{Key: []byte("oven/fan"), Value: []byte("on"), Headers: []batch.RecordHeader{retain}},
@@ -356,7 +356,7 @@ func TestCopiesReachNoDevice(t *testing.T) {
 		r.Timestamp = time.Now().Add(time.Minute).UnixMilli() // so that the retained message does not win by its time
 		_, err := builder.Append(&r)
 		await.NoError(t, err)
-		r.Headers = append(slices.Clone(r.Headers), batch.RecordHeader{Key: message.HeaderReplayed})
+		r.Headers = append(slices.Clone(r.Headers), batch.RecordHeader{Key: record.HeaderReplayed})
 		a.append(t, p, r)
 	}
 	chunk := export.Chunk{Export: "x", Partition: p}
@@ -366,7 +366,7 @@ func TestCopiesReachNoDevice(t *testing.T) {
 	}
 	// QoS 0 has a shortcut to subscribers.
 	other := dialMQTTVersion(packet.V5, address, "", "other", true)
-	for _, mark := range []string{message.HeaderImported, message.HeaderReplayed} {
+	for _, mark := range []string{record.HeaderImported, record.HeaderReplayed} {
 		for _, topic := range []string{"door/set", "oven/set"} {
 			marked := packet.Publish{Topic: []byte(topic), Payload: []byte("old"), Retain: true}
 			marked.Properties.AddUser(mark, "")

@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -24,9 +24,9 @@ import (
 type reportReader struct {
 	t      *testing.T
 	client *kgo.Client
-	latest map[string]*status.Report // nil after a tombstone
-	keys   map[string]string         // of the records in latest
-	hasIDs bool                      // the keys of latest have the IDs
+	latest map[string]*api.Report // nil after a tombstone
+	keys   map[string]string      // of the records in latest
+	hasIDs bool                   // the keys of latest have the IDs
 }
 
 func (r *reportReader) keyOf(recordKey string) string {
@@ -41,11 +41,11 @@ func readReports(t *testing.T, centre *kfake.Cluster) *reportReader {
 	t.Helper()
 	client := newClient(t, centre.ListenAddrs()[0], kgo.ConsumeTopics(metadata.StatusStream), kgo.FetchMaxWait(100*time.Millisecond),
 		kgo.MetadataMinAge(100*time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.UnknownTopicRetries(-1))
-	return &reportReader{t: t, client: client, latest: map[string]*status.Report{}, keys: map[string]string{}}
+	return &reportReader{t: t, client: client, latest: map[string]*api.Report{}, keys: map[string]string{}}
 }
 
 // await reads reports until the condition holds.
-func (r *reportReader) await(condition string, holds func(latest map[string]*status.Report) bool) {
+func (r *reportReader) await(condition string, holds func(latest map[string]*api.Report) bool) {
 	r.t.Helper()
 	ctx := await.Context(r.t)
 	for !holds(r.latest) {
@@ -62,7 +62,7 @@ func (r *reportReader) await(condition string, holds func(latest map[string]*sta
 			if record.Value == nil {
 				return
 			}
-			report := new(status.Report)
+			report := new(api.Report)
 			if err := json.Unmarshal(record.Value, report); err != nil || report.Key() != string(record.Key) {
 				r.t.Fatalf("%s=%s: %v", record.Key, record.Value, err)
 			}
@@ -80,7 +80,7 @@ func TestReportsPassRecords(t *testing.T) {
 	a.today = func() time.Time { return noon }
 	end := run(t, a)
 	reader := readReports(t, centre)
-	reader.await("first report", func(latest map[string]*status.Report) bool { return latest["default/g"] != nil })
+	reader.await("first report", func(latest map[string]*api.Report) bool { return latest["default/g"] != nil })
 	stored := int64(0)
 	for value := make([]byte, 500_000); ; stored++ {
 		rand.Read(value)
@@ -88,17 +88,17 @@ func TestReportsPassRecords(t *testing.T) {
 			break
 		}
 	}
-	a.health.Set(status.DataInContainer, "a new warning makes a report due")
+	a.health.Set(api.DataInContainer, "a new warning makes a report due")
 	a.reporter.Poll()
-	reader.await("report with the backlog", func(latest map[string]*status.Report) bool {
+	reader.await("report with the backlog", func(latest map[string]*api.Report) bool {
 		r := latest["default/g"]
-		return r.Backlog.Records == stored && slices.ContainsFunc(r.Warnings, func(w status.ActiveWarning) bool { return w.Code == status.DiskFullRefusing })
+		return r.Backlog.Records == stored && slices.ContainsFunc(r.Warnings, func(w api.ActiveWarning) bool { return w.Code == api.DiskFullRefusing })
 	})
 	if got := reader.latest["default/g"].NextSeconds; got != 60 {
 		t.Errorf("the next report is announced within %d s, want 60", got)
 	}
 	end()
-	reader.await("last report", func(latest map[string]*status.Report) bool { return latest["default/g"].NextSeconds == 0 })
+	reader.await("last report", func(latest map[string]*api.Report) bool { return latest["default/g"].NextSeconds == 0 })
 }
 
 // A gateway with an uplink also sends the reports of others of its site without one. When a gateway is removed from the
@@ -115,7 +115,7 @@ func TestReportsOfSite(t *testing.T) {
 	g1.g0 = electFirst(t, g0)
 	g1.awaitRegistration(0, 2)
 	reader := readReports(t, centre)
-	reader.await("reports of both gateways", func(latest map[string]*status.Report) bool {
+	reader.await("reports of both gateways", func(latest map[string]*api.Report) bool {
 		return latest["default/g0"] != nil && latest["default/g1"] != nil && latest["default/g1"].Leads == 2
 	})
 	for _, g := range []*Agent{g0, g1.Agent} {
@@ -127,6 +127,6 @@ func TestReportsOfSite(t *testing.T) {
 		}, "the state of both gateways in the view of %s", g.config.Gateway.Name)
 	}
 	g1.g0.removeG1(t)
-	reader.await("tombstone of g1", func(latest map[string]*status.Report) bool { return latest["default/g1"] == nil })
+	reader.await("tombstone of g1", func(latest map[string]*api.Report) bool { return latest["default/g1"] == nil })
 	await.True(t, func() bool { v, _ := g0.reporter.Reports.View(t.Context(), ""); return len(v.Gateways) == 1 }, "g1 to leave the view")
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
@@ -41,7 +41,7 @@ type committedRetained struct{ *Agent }
 var errNoRoutes = errors.New("the site does not have the streams of the routes yet")
 
 // Get implements centre.Retained.
-func (r committedRetained) Get(topic string) (*message.Message, error) {
+func (r committedRetained) Get(topic string) (*record.Message, error) {
 	router := r.router()
 	if router == nil {
 		return nil, errNoRoutes
@@ -67,7 +67,7 @@ func (r committedRetained) Topics(p metadata.PartitionID) ([]string, error) {
 }
 
 // retainedOnSite implements source.Retained.
-func (a *Agent) retainedOnSite(topic string) (m *message.Message, isInBacklog bool) {
+func (a *Agent) retainedOnSite(topic string) (m *record.Message, isInBacklog bool) {
 	m, _ = committedRetained{a}.Get(topic) // in doubt, the source stores the broker's value
 	if m != nil {
 		return m, a.outbox.IsInBacklog(m)

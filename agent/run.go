@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/listen"
 	"cistern/agent/host/process"
 	"cistern/firmware/board"
@@ -20,7 +20,7 @@ import (
 //
 // After process.ErrRestart it executes the program again in the same process, so that the service manager keeps watching it.
 // Faults of the board are only warnings.
-func Run(ctx context.Context, c config.Config, folder *settings.Folder, version string, log *slog.Logger) error {
+func Run(ctx context.Context, c config.Config, folder *siteconfig.Folder, version string, log *slog.Logger) error {
 	a := New(c, version, log)
 	if err := a.checkDataFolder(); err != nil {
 		return err

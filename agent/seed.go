@@ -13,7 +13,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/retained"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
@@ -72,13 +72,13 @@ func readSeed(path string) (s Seed, err error) {
 	return s, err
 }
 
-func (s *Seed) messages() (all []*message.Message) {
+func (s *Seed) messages() (all []*record.Message) {
 	for _, b := range s.Packets {
 		var p packet.Publish
 		if len(b) == 0 || p.Decode(packet.V5, 0, b[1:]) != nil {
 			continue
 		}
-		m := &message.Message{Topic: string(p.Topic), Payload: p.Payload, QoS: b[0], Retain: true, Time: s.At, Properties: p.Properties}
+		m := &record.Message{Topic: string(p.Topic), Payload: p.Payload, QoS: b[0], Retain: true, Time: s.At, Properties: p.Properties}
 		m.SetExpires()
 		all = append(all, m)
 	}

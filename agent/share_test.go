@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
@@ -110,8 +110,8 @@ func testSquatter(t *testing.T) {
 	eachDevice(t, 0, fairDevices, address, sendOrder)
 	eachDevice(t, 0, fairDevices, address, squat(true))
 	eachDevice(t, 0, fairDevices, address, squat(false))
-	if d := a.Status(); !has(d, status.ClientIDShared) {
-		t.Errorf("got the warnings %+v, want %s", d.Health, status.ClientIDShared)
+	if d := a.Status(); !has(d, api.ClientIDShared) {
+		t.Errorf("got the warnings %+v, want %s", d.Health, api.ClientIDShared)
 	}
 	for _, d := range a.reporter.Devices("").Devices {
 		if strings.Contains(d.Client, "\x00") || d.Refused != "" {
@@ -153,9 +153,9 @@ func testGreed(t *testing.T, greed greed, user string) {
 			t.Errorf("another holder has given way: %+v", p)
 		}
 	}
-	listed := slices.ContainsFunc(a.reporter.Devices(user).Devices, func(d status.Device) bool { return strings.Contains(d.Refused, greed.thing) })
-	if d := a.Status(); !has(d, status.ShareUsedUp) || !listed {
-		t.Errorf("the devices name the user: %v, and the warnings are %+v; want %s", listed, d.Health, status.ShareUsedUp)
+	listed := slices.ContainsFunc(a.reporter.Devices(user).Devices, func(d api.Device) bool { return strings.Contains(d.Refused, greed.thing) })
+	if d := a.Status(); !has(d, api.ShareUsedUp) || !listed {
+		t.Errorf("the devices name the user: %v, and the warnings are %+v; want %s", listed, d.Health, api.ShareUsedUp)
 	}
 
 	g.close()

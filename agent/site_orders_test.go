@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -77,11 +77,11 @@ func TestElectEvacuated(t *testing.T) {
 	w := newMoveTest(t).newGateway()
 	a, stop := w.start()
 	defer stop()
-	order := status.ElectOrder{Stream: metadata.DefaultStream, To: a.config.Gateway.Name}
+	order := api.ElectOrder{Stream: metadata.DefaultStream, To: a.config.Gateway.Name}
 	if answer, err := a.site.Elect(await.Context(t), order); err != nil || answer.Leader != order.To {
 		t.Errorf("before the evacuation: got %+v, %v", answer, err)
 	}
-	if err := a.site.Evacuate(await.Context(t), status.MemberOrder{Name: order.To, On: true}); err != nil {
+	if err := a.site.Evacuate(await.Context(t), api.MemberOrder{Name: order.To, On: true}); err != nil {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { m, _ := a.site.Quorum.Image().Member(order.To); return m.Evacuated }, "the evacuation")
@@ -121,7 +121,7 @@ func TestPauseOnSite(t *testing.T) {
 	}
 	order := func(a *Agent, on bool) {
 		t.Helper()
-		answer, err := a.outbox.PauseDrain(t.Context(), status.PauseOrder{Partition: status.AllPartitions, On: on})
+		answer, err := a.outbox.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
 		if got := fmt.Sprint(answer.Done); err != nil || got != "[mqtt/0 mqtt/1 mqtt/2 mqtt/3]" || len(answer.Elsewhere) > 0 {
 			t.Fatalf("pause %v at %s: got %+v, %v; want all partitions of mqtt", on, a.config.Gateway.Name, answer, err)
 		}

@@ -8,16 +8,16 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kfake"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
-func hasWarning(d *status.Document, code status.Code) bool {
-	return slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == code })
+func hasWarning(d *api.Document, code api.Code) bool {
+	return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == code })
 }
 
 // A standalone gateway with a backlog joins a site, and is gone before the uplink returns. The other gateway drains that backlog
@@ -52,7 +52,7 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	run(t, g0)
 	stop = run(t, g1)
 	await.True(t, func() bool { return len(g1.health.Active()) > 0 }, "g1 to be open")
-	if d := g1.Status(); !hasWarning(d, status.OrphansUnreplicated) || d.Durability().OneCopy != before+1 {
+	if d := g1.Status(); !hasWarning(d, api.OrphansUnreplicated) || d.Durability().OneCopy != before+1 {
 		t.Errorf("before the site is formed: got %+v and the warnings %+v, want %d records with one copy", d.Durability(), d.Health, before+1)
 	}
 	electFirst(t, g0)
@@ -60,9 +60,9 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	g1.awaitMQTT(t)
 	publish(g0, after)
 	await.True(t, func() bool {
-		return g1.Status().Durability() == status.Durability{Lost: 1} && g0.Status().Durability() == status.Durability{Lost: 1}
+		return g1.Status().Durability() == api.Durability{Lost: 1} && g0.Status().Durability() == api.Durability{Lost: 1}
 	}, "both gateways to have all records, and to know of the loss")
-	pause := status.PauseOrder{Stream: "mqtt", Partition: 0, On: true}
+	pause := api.PauseOrder{Stream: "mqtt", Partition: 0, On: true}
 	for _, pause.On = range []bool{true, false} {
 		await.True(t, func() bool { // the drains may not have begun
 			answer, _ := g0.outbox.PauseDrain(t.Context(), pause)
@@ -83,13 +83,13 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("upstream has %q, want %q", got, want)
 	}
-	if d := g0.Status(); !hasWarning(d, status.RecordsLost) {
-		t.Errorf("after g1 was removed: got the warnings %+v, want %s", d.Health, status.RecordsLost)
+	if d := g0.Status(); !hasWarning(d, api.RecordsLost) {
+		t.Errorf("after g1 was removed: got the warnings %+v, want %s", d.Health, api.RecordsLost)
 	}
-	if _, err := g0.dismiss(t.Context(), status.DismissRequest{}); err != nil {
+	if _, err := g0.dismiss(t.Context(), api.DismissRequest{}); err != nil {
 		t.Fatal(err)
 	}
-	if d := g0.Status(); hasWarning(d, status.RecordsLost) {
+	if d := g0.Status(); hasWarning(d, api.RecordsLost) {
 		t.Errorf("after the dismissal: got the warnings %+v", d.Health)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/quorum"
 )
@@ -52,7 +52,7 @@ func (g *restartedGateway) awaitRemoved() {
 		g.t.Fatal(err)
 	}
 	await.True(g.t, func() bool {
-		d, err := status.NewClient(socket).Status(g.t.Context())
+		d, err := api.NewClient(socket).Status(g.t.Context())
 		return err == nil && slices.ContainsFunc(d.Health, isRemoved) && len(d.MQTT.Listeners) == 0
 	}, "the warning that g1 was removed")
 }
@@ -65,4 +65,4 @@ func dial(address string) error {
 	return c.Close()
 }
 
-func isRemoved(w status.ActiveWarning) bool { return w.Code == status.GatewayRemoved }
+func isRemoved(w api.ActiveWarning) bool { return w.Code == api.GatewayRemoved }

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"testing"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
@@ -93,7 +93,7 @@ func (a *Agent) evacuateAndRemove(t *testing.T, name string) {
 	t.Helper()
 	s, ctx := a.site, context.WithoutCancel(t.Context()) // it may run after the test
 	await.True(t, func() bool {                          // an order with an error may have been carried out
-		err := errors.Join(s.Evacuate(ctx, status.MemberOrder{Name: name, On: true}), s.RemoveMember(ctx, status.MemberOrder{Name: name}))
+		err := errors.Join(s.Evacuate(ctx, api.MemberOrder{Name: name, On: true}), s.RemoveMember(ctx, api.MemberOrder{Name: name}))
 		_, isMember := s.Quorum.Image().Member(name)
 		return err == nil || !isMember
 	}, "%s to lead nothing", name)

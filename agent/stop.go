@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	report "cistern/agent/health"
+	"cistern/agent/api"
+	"cistern/agent/health"
 	"cistern/agent/host/process"
-	status "cistern/agent/api"
 	"cistern/firmware/board"
 )
 
@@ -72,8 +72,8 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	}
 	if order.Kind == board.PowerFailed {
 		a.log.Info("stopped for a power failure", "clean", closeErr == nil, "after", took.String())
-		errs = append(errs, within(limits.store, "saving "+report.PowerFile, func() error {
-			return report.SavePowerFail(a.config.Gateway.Data, &status.PowerFail{At: order.At, Clean: closeErr == nil, CleanSeconds: took.Seconds()})
+		errs = append(errs, within(limits.store, "saving "+health.PowerFile, func() error {
+			return health.SavePowerFail(a.config.Gateway.Data, &api.PowerFail{At: order.At, Clean: closeErr == nil, CleanSeconds: took.Seconds()})
 		}))
 	}
 	errs = append(errs, closeErr, parts.stop(normalStop.part), within(normalStop.part, "the site", a.site.Close))

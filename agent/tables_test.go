@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/export"
 	"cistern/gossip/base/await"
@@ -76,12 +76,12 @@ func wantTopics(t *testing.T, centre *kfake.Cluster, want ...string) {
 // if the query has its name.
 func wantOnSite(t *testing.T, a *Agent, stream string) {
 	t.Helper()
-	i := slices.IndexFunc(a.Status().Streams, func(s status.Stream) bool { return s.Name == stream })
+	i := slices.IndexFunc(a.Status().Streams, func(s api.Stream) bool { return s.Name == stream })
 	if s := a.Status().Streams[i]; !s.SiteOnly || s.Backlog.Records > 0 || s.Partitions[0].Drainer != "" || s.Partitions[0].HighWatermark == 0 {
 		t.Errorf("status of the stream: got %+v, want records but no backlog and no drainer", s)
 	}
 	seen := 0
-	err := a.status.Gatherer.Tail(t.Context(), status.TailQuery{Filter: "valve/#", Beginning: true}, func(*status.TailRecord) error { seen++; return nil })
+	err := a.status.Gatherer.Tail(t.Context(), api.TailQuery{Filter: "valve/#", Beginning: true}, func(*api.TailRecord) error { seen++; return nil })
 	if err != nil || seen == 0 {
 		t.Errorf("tail: got %d commands, %v; want 1 or more", seen, err)
 	}
@@ -102,7 +102,7 @@ func wantOnSite(t *testing.T, a *Agent, stream string) {
 // wantNoTable checks that a tail, the status and an export have no records of tables.
 func wantNoTable(t *testing.T, a *Agent) {
 	t.Helper()
-	err := a.status.Gatherer.Tail(t.Context(), status.TailQuery{Filter: "#", Beginning: true}, func(r *status.TailRecord) error {
+	err := a.status.Gatherer.Tail(t.Context(), api.TailQuery{Filter: "#", Beginning: true}, func(r *api.TailRecord) error {
 		if r.Key == "press-7" {
 			return errors.New("the tail has a user")
 		}
@@ -111,7 +111,7 @@ func wantNoTable(t *testing.T, a *Agent) {
 	if err != nil {
 		t.Error(err)
 	}
-	isTable := func(s status.Stream) bool { return metadata.IsTable(s.Name) }
+	isTable := func(s api.Stream) bool { return metadata.IsTable(s.Name) }
 	if a.site.IsAlone() && slices.ContainsFunc(a.Status().Streams, isTable) {
 		t.Error("the status of a gateway without a site has a table")
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -22,9 +22,9 @@ func (a *Agent) publish(t *testing.T, partition int32, topic, value string) {
 const twoPartitions = "[[stream]]\nname = 'mqtt'\npartitions = 2\n"
 
 // tailed returns the records of a tail that ends by itself.
-func tailed(t *testing.T, a *Agent, q status.TailQuery) (lines []string) {
+func tailed(t *testing.T, a *Agent, q api.TailQuery) (lines []string) {
 	t.Helper()
-	err := a.status.Gatherer.Tail(t.Context(), q, func(r *status.TailRecord) error {
+	err := a.status.Gatherer.Tail(t.Context(), q, func(r *api.TailRecord) error {
 		lines = append(lines, fmt.Sprintf("%d/%d %s=%s", r.Partition, r.Offset, r.Topic, *r.Value))
 		return nil
 	})
@@ -40,21 +40,21 @@ func TestTail(t *testing.T) {
 	a.publish(t, 1, "b/x", "2")
 	a.publish(t, 0, "a/y", "3")
 	for _, test := range []struct {
-		q    status.TailQuery
+		q    api.TailQuery
 		want []string
 	}{
-		{status.TailQuery{Filter: "#", Beginning: true}, []string{"0/0 a/x=1", "0/1 a/y=3", "1/0 b/x=2"}},
-		{status.TailQuery{Filter: "+/x", Beginning: true}, []string{"0/0 a/x=1", "1/0 b/x=2"}},
-		{status.TailQuery{Filter: "#", Beginning: true, Count: 2, Follow: true}, []string{"0/0 a/x=1", "0/1 a/y=3"}},
-		{status.TailQuery{Filter: "#"}, nil},
-		{status.TailQuery{Filter: "c", Beginning: true}, nil},
+		{api.TailQuery{Filter: "#", Beginning: true}, []string{"0/0 a/x=1", "0/1 a/y=3", "1/0 b/x=2"}},
+		{api.TailQuery{Filter: "+/x", Beginning: true}, []string{"0/0 a/x=1", "1/0 b/x=2"}},
+		{api.TailQuery{Filter: "#", Beginning: true, Count: 2, Follow: true}, []string{"0/0 a/x=1", "0/1 a/y=3"}},
+		{api.TailQuery{Filter: "#"}, nil},
+		{api.TailQuery{Filter: "c", Beginning: true}, nil},
 	} {
 		if got := tailed(t, a, test.q); !slices.Equal(got, test.want) {
 			t.Errorf("%+v: got %q, want %q", test.q, got, test.want)
 		}
 	}
 	emitErr := errors.New("the connection is closed")
-	err := a.status.Gatherer.Tail(t.Context(), status.TailQuery{Filter: "#", Beginning: true}, func(*status.TailRecord) error { return emitErr })
+	err := a.status.Gatherer.Tail(t.Context(), api.TailQuery{Filter: "#", Beginning: true}, func(*api.TailRecord) error { return emitErr })
 	if !errors.Is(err, emitErr) {
 		t.Errorf("got error %v, want %v", err, emitErr)
 	}
@@ -65,7 +65,7 @@ func TestTailWithoutTopic(t *testing.T) {
 	a := open(t, "")
 	a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Value: []byte("1")})
 	for filter, want := range map[string][]string{"#": {"0/0 =1"}, "+": nil} {
-		if got := tailed(t, a, status.TailQuery{Filter: filter, Beginning: true}); !slices.Equal(got, want) {
+		if got := tailed(t, a, api.TailQuery{Filter: filter, Beginning: true}); !slices.Equal(got, want) {
 			t.Errorf("filter %s: got %q, want %q", filter, got, want)
 		}
 	}
@@ -77,7 +77,7 @@ func TestTailFollows(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	got, done := make(chan string), make(chan error, 1)
 	go func() {
-		done <- a.status.Gatherer.Tail(ctx, status.TailQuery{Filter: "#", Beginning: true, Follow: true}, func(r *status.TailRecord) error {
+		done <- a.status.Gatherer.Tail(ctx, api.TailQuery{Filter: "#", Beginning: true, Follow: true}, func(r *api.TailRecord) error {
 			got <- *r.Value
 			return nil
 		})

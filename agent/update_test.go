@@ -10,35 +10,35 @@ import (
 	"strings"
 	"testing"
 
-	update "cistern/agent/rollout/upgrade"
-	updatetest "cistern/agent/rollout/upgrade/upgradetest"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade/upgradetest"
 	"cistern/gossip/base/await"
 )
 
 // startClient starts an agent and returns a client for it.
-func startClient(t *testing.T, a *Agent) *status.Client {
+func startClient(t *testing.T, a *Agent) *api.Client {
 	t.Helper()
 	run(t, a)
 	socket, err := a.config.SocketPath()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return status.NewClient(socket)
+	return api.NewClient(socket)
 }
 
-func has(d *status.Document, code status.Code) bool {
-	return slices.ContainsFunc(d.Health, func(a status.ActiveWarning) bool { return a.Code == code })
+func has(d *api.Document, code api.Code) bool {
+	return slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == code })
 }
 
 // signedPackage writes keys for upgrades to dir, and returns a package of version 1.1.
 func signedPackage(t *testing.T, dir string) (content []byte, signature string) {
 	path := filepath.Join(dir, "p.deb")
-	updatetest.WritePackage(t, path, "1.1", "arm64")
-	keysErr := update.WriteKeys(dir)
-	signer, err := update.ReadSigner(filepath.Join(dir, update.PrivateFile))
+	upgradetest.WritePackage(t, path, "1.1", "arm64")
+	keysErr := upgrade.WriteKeys(dir)
+	signer, err := upgrade.ReadSigner(filepath.Join(dir, upgrade.PrivateFile))
 	await.NoError(t, err)
-	signature, signErr := signer.Sign(path, update.Namespace)
+	signature, signErr := signer.Sign(path, upgrade.Namespace)
 	content, readErr := os.ReadFile(path)
 	if err := errors.Join(keysErr, signErr, readErr); err != nil {
 		t.Fatal(err)
@@ -50,11 +50,11 @@ func signedPackage(t *testing.T, dir string) (content []byte, signature string) 
 func TestUpdateWarnings(t *testing.T) {
 	dir, verdict := t.TempDir(), make(chan string, 1)
 	content, signature := signedPackage(t, dir)
-	t.Setenv(update.RootEnv, string(updatetest.Start(t, "1.0", dir, func(string) string { return <-verdict })))
+	t.Setenv(upgrade.RootEnv, string(upgradetest.Start(t, "1.0", dir, func(string) string { return <-verdict })))
 	t.Cleanup(func() { close(verdict) })
 	c := startClient(t, newAgent(t, ""))
 	await.True(t, func() bool {
-		s, err := status.GetUpdateState.Send(t.Context(), c)
+		s, err := api.GetUpdateState.Send(t.Context(), c)
 		return err == nil && s.Version == "1.0" && len(s.Missing) == 0
 	}, "the agent to be ready")
 	awaitWarnings := func(want string) {
@@ -74,11 +74,11 @@ func TestUpdateWarnings(t *testing.T) {
 		}, "the warnings %q", want)
 	}
 	for _, attempt := range []struct{ why, want string }{{"no network", "UPDATE_ROLLED_BACK version 1.1: no network"}, {"", ""}} {
-		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature), status.InstallUpdate.Send(t.Context(), c, status.InstallOrder{Version: "1.1"})); err != nil {
+		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature), api.InstallUpdate.Send(t.Context(), c, api.InstallOrder{Version: "1.1"})); err != nil {
 			t.Fatal(err)
 		}
 		awaitWarnings("UPDATE_ON_TRIAL version 1.1")
-		if s, err := status.GetUpdateState.Send(t.Context(), c); err != nil || len(s.Missing) == 0 {
+		if s, err := api.GetUpdateState.Send(t.Context(), c); err != nil || len(s.Missing) == 0 {
 			t.Errorf("the process from before the update passes its trial: %+v, %v", s, err)
 		}
 		verdict <- attempt.why
@@ -90,21 +90,21 @@ func TestUpdateWarnings(t *testing.T) {
 func TestUpgradeChecksTheDrain(t *testing.T) {
 	dir, verdict := t.TempDir(), make(chan string)
 	content, signature := signedPackage(t, dir)
-	t.Setenv(update.RootEnv, string(updatetest.Start(t, "1.0", dir, func(string) string { return <-verdict })))
+	t.Setenv(upgrade.RootEnv, string(upgradetest.Start(t, "1.0", dir, func(string) string { return <-verdict })))
 	t.Cleanup(func() { close(verdict) })
 	g := newMoveTest(t).newGateway()
 	g.config.Site, g.config.Uplink.Kafka.CreateTopics, g.config.Status.Report = g.noSite, false, 0
 	g.startCentre()
 	socket, err := g.config.SocketPath()
 	await.NoError(t, err)
-	c, ctx := status.NewClient(socket), await.Context(t)
+	c, ctx := api.NewClient(socket), await.Context(t)
 
 	a, stop := g.start()
 	g.publish(a, 1)
 	await.True(t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "the record to be drained")
 	await.NoError(t, c.SendUpdate(ctx, bytes.NewReader(content), int64(len(content)), signature))
-	await.NoError(t, status.InstallUpdate.Send(ctx, c, status.InstallOrder{Version: "1.1"}))
-	await.True(t, func() bool { return a.updates.Last().Result == update.Trying }, "the installer to begin")
+	await.NoError(t, api.InstallUpdate.Send(ctx, c, api.InstallOrder{Version: "1.1"}))
+	await.True(t, func() bool { return a.updates.Last().Result == upgrade.Trying }, "the installer to begin")
 	stop()
 
 	for _, run := range [][2]string{{"missing.{stream}", "the drain of mqtt/0 is stopped"}, {"{stream}", ""}} { // like a broken version, and a good one
@@ -112,7 +112,7 @@ func TestUpgradeChecksTheDrain(t *testing.T) {
 		a, stop = g.start()
 		g.publish(a, 1)
 		await.True(t, func() bool {
-			s, err := status.GetUpdateState.Send(ctx, c)
+			s, err := api.GetUpdateState.Send(ctx, c)
 			if err != nil {
 				return false
 			}

@@ -55,7 +55,7 @@ func (l *limitedConn) Close() error {
 
 // admit registers an inbound connection. If there are too many, it closes the
 // connection and returns nil.
-func (t *transport) admit(raw net.Conn) *limitedConn {
+func (t *netTransport) admit(raw net.Conn) *limitedConn {
 	host := raw.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -80,14 +80,14 @@ func (t *transport) admit(raw net.Conn) *limitedConn {
 }
 
 // DialTimeout implements memberlist.Transport.
-func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+func (t *netTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
 // DialAddressTimeout implements memberlist.NodeAwareTransport. memberlist opens TCP
 // connections for push/pull, and for members that have not answered a UDP probe. So if
 // there is no answer over TCP either, the member can't be reached from here.
-func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
+func (t *netTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if _, err := netip.ParseAddrPort(a.Addr); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err) // host names are resolved by the joiner
 	}
@@ -111,7 +111,7 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	return s, nil
 }
 
-func (t *transport) noteReached(name string, ok bool) {
+func (t *netTransport) noteReached(name string, ok bool) {
 	if name != "" && t.ctx.Err() == nil {
 		t.reached(name, ok)
 	}

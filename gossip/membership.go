@@ -44,7 +44,7 @@ type Config struct {
 type Membership struct {
 	config    Config
 	bind      netip.AddrPort
-	transport *transport
+	transport *netTransport
 	roster    *roster
 	restarts  *restartDetector
 	lines     *lines

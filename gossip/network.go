@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"syscall"
 
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // bindAttempts limits the search for a port that is free for both TCP and UDP.
@@ -56,5 +56,5 @@ func bindBoth(addr netip.AddrPort) (net.Listener, packetConn, error) {
 }
 
 func (kernelNetwork) dial(ctx context.Context, addr string) (net.Conn, error) {
-	return (&net.Dialer{Control: port.LimitSegments}).DialContext(ctx, "tcp", addr)
+	return (&net.Dialer{Control: transport.LimitSegments}).DialContext(ctx, "tcp", addr)
 }

@@ -27,10 +27,10 @@ const (
 	acceptPause     = 50 * time.Millisecond
 )
 
-// transport implements memberlist.NodeAwareTransport, for packets (UDP) and connections
+// netTransport implements memberlist.NodeAwareTransport, for packets (UDP) and connections
 // (TCP). Unlike memberlist's own transport it limits the number of connections, does not
 // allocate 64 KiB for every packet, and reports which members it has reached.
-type transport struct {
+type netTransport struct {
 	network   network
 	udp       packetConn
 	tcp       net.Listener
@@ -51,26 +51,26 @@ type transport struct {
 	sent, received atomic.Int64 // packets
 }
 
-var _ memberlist.NodeAwareTransport = (*transport)(nil)
+var _ memberlist.NodeAwareTransport = (*netTransport)(nil)
 
 // newTransport binds TCP and UDP to the same port. It reads nothing before start.
-func newTransport(n network, bind netip.AddrPort) (*transport, error) {
-	t := &transport{network: n, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), inbound: map[*limitedConn]netip.Addr{}}
+func newTransport(n network, bind netip.AddrPort) (*netTransport, error) {
+	t := &netTransport{network: n, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), inbound: map[*limitedConn]netip.Addr{}}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	var err error
 	t.tcp, t.udp, err = n.listen(bind)
 	return t, err
 }
 
-func (t *transport) port() uint16 { return uint16(t.tcp.Addr().(*net.TCPAddr).Port) }
+func (t *netTransport) port() uint16 { return uint16(t.tcp.Addr().(*net.TCPAddr).Port) }
 
-func (t *transport) start() {
+func (t *netTransport) start() {
 	t.loops.Go(t.readPackets)
 	t.loops.Go(t.acceptStreams)
 }
 
 // Shutdown implements memberlist.Transport. It closes all sockets and waits for the goroutines.
-func (t *transport) Shutdown() error {
+func (t *netTransport) Shutdown() error {
 	t.cancel()
 	err := errors.Join(t.tcp.Close(), t.udp.Close())
 	t.mu.Lock()
@@ -87,16 +87,16 @@ func (t *transport) Shutdown() error {
 }
 
 // FinalAdvertiseAddr implements memberlist.Transport.
-func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
+func (t *netTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return t.advertise.Addr().AsSlice(), int(t.advertise.Port()), nil
 }
 
 // PacketCh and StreamCh implement memberlist.Transport.
-func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
-func (t *transport) StreamCh() <-chan net.Conn           { return t.streams }
+func (t *netTransport) PacketCh() <-chan *memberlist.Packet { return t.packets }
+func (t *netTransport) StreamCh() <-chan net.Conn           { return t.streams }
 
 // WriteTo implements memberlist.Transport.
-func (t *transport) WriteTo(b []byte, addr string) (time.Time, error) {
+func (t *netTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
 		return time.Time{}, fmt.Errorf("gossip: %w", err)
@@ -107,11 +107,11 @@ func (t *transport) WriteTo(b []byte, addr string) (time.Time, error) {
 }
 
 // WriteToAddress implements memberlist.NodeAwareTransport. It ignores the member's name.
-func (t *transport) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
+func (t *netTransport) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
 	return t.WriteTo(b, a.Addr)
 }
 
-func (t *transport) readPackets() {
+func (t *netTransport) readPackets() {
 	buf := make([]byte, packetBytesMax)
 	for {
 		n, from, err := t.udp.ReadFromUDPAddrPort(buf)
@@ -135,7 +135,7 @@ func (t *transport) readPackets() {
 	}
 }
 
-func (t *transport) acceptStreams() {
+func (t *netTransport) acceptStreams() {
 	for {
 		raw, err := t.tcp.Accept()
 		if t.ctx.Err() != nil {

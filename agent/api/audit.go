@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"cistern/agent/admin/audit"
-	settings "cistern/agent/config/siteconfig"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/config/siteconfig"
+	"cistern/agent/host/privdrop"
 )
 
 // auditing says how the requests of a route get into the audit log.
@@ -40,7 +40,7 @@ func (s *Server) newRecord(clients audience, r *http.Request, action string) aud
 	case dataOwner:
 		record.Via, record.From = audit.ViaSocket, ""
 		if p.uid >= 0 {
-			record.Who = "unix user " + owner.Name(p.uid)
+			record.Who = "unix user " + privdrop.Name(p.uid)
 		}
 	case keyHolder:
 		record.Via = audit.ViaSitePort
@@ -117,9 +117,9 @@ func requestDetails(request any) any {
 		return nil
 	case Proposal:
 		return revision{r.Revision}
-	case settings.Document:
+	case siteconfig.Document:
 		return revision{r.Revision}
-	case settings.Cancellation:
+	case siteconfig.Cancellation:
 		return revision{r.Revision}
 	case InstallOrder:
 		r.Before = nil

@@ -19,8 +19,8 @@ import (
 	"syscall"
 	"unicode/utf8"
 
-	owner "cistern/agent/host/privdrop"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/host/privdrop"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -42,7 +42,7 @@ type Client struct {
 // of its own. Root only talks to the user who controls the socket's directory: see owner.Dial.
 func NewClient(socket string) *Client {
 	return newClient(socket, func(ctx context.Context) (net.Conn, error) {
-		return owner.Dial(ctx, &net.Dialer{Timeout: readTimeout}, socket)
+		return privdrop.Dial(ctx, &net.Dialer{Timeout: readTimeout}, socket)
 	})
 }
 
@@ -227,7 +227,7 @@ func refusal(r *http.Response) error {
 	if json.Unmarshal(escapeControls(text), &p) != nil || p.Error == "" {
 		p.Error = r.Status
 	}
-	for _, known := range []error{ErrNoSite, ErrNoUplink, update.ErrNoPackage} {
+	for _, known := range []error{ErrNoSite, ErrNoUplink, upgrade.ErrNoPackage} {
 		if p.Error == known.Error() {
 			return known
 		}

@@ -4,7 +4,7 @@ import (
 	"iter"
 	"time"
 
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
@@ -229,10 +229,10 @@ func (d *Document) BacklogTotal() Backlog {
 
 // SettingsState is the part of a status about the site's settings.
 type SettingsState struct {
-	Revision    int64              `json:"revision"`            // in effect on this gateway; 0 for none
-	Trial       bool               `json:"trial"`               // it is not confirmed yet
-	IsInherited bool               `json:"inherited,omitempty"` // it is from before the site, and the other gateways lack it
-	Ignored     []string           `json:"ignored,omitempty"`   // options in it that this version does not know
-	Refused     *settings.Refusal  `json:"refused,omitempty"`
-	Changes     []settings.Outcome `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
+	Revision    int64                `json:"revision"`            // in effect on this gateway; 0 for none
+	Trial       bool                 `json:"trial"`               // it is not confirmed yet
+	IsInherited bool                 `json:"inherited,omitempty"` // it is from before the site, and the other gateways lack it
+	Ignored     []string             `json:"ignored,omitempty"`   // options in it that this version does not know
+	Refused     *siteconfig.Refusal  `json:"refused,omitempty"`
+	Changes     []siteconfig.Outcome `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
 }

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	login "cistern/agent/admin/basicauth"
+	"cistern/agent/admin/basicauth"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/await"
@@ -17,7 +17,7 @@ import (
 // serveWithLogin starts a server with HTTPS and the user anna, whose password is "secret".
 func serveWithLogin(t *testing.T) (s *Server, browser *http.Client, passwordFile string) {
 	authority := certstest.New(t, "authority")
-	f := login.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
+	f := basicauth.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
 	f.CertFile, f.KeyFile = authority.Issue("gateway-1")
 	hash, err := users.Hash("secret", true)
 	await.NoError(t, err)
@@ -25,7 +25,7 @@ func serveWithLogin(t *testing.T) (s *Server, browser *http.Client, passwordFile
 	g := example()
 	g.tails = make(chan TailQuery, 1)
 	s = &Server{HTTP: "127.0.0.1:0", Gatherer: g, Page: http.NotFoundHandler()}
-	if s.Login, err = login.Open(f); err != nil {
+	if s.Login, err = basicauth.Open(f); err != nil {
 		t.Fatal(err)
 	}
 	serve(t, s)

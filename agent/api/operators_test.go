@@ -10,7 +10,7 @@ import (
 
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // The site's key alone, which is on every card, is only enough for orders between gateways.
@@ -40,7 +40,7 @@ func TestOrdersNeedOperator(t *testing.T) {
 // thief's gateway: what the thief sends to the other one is refused.
 func TestOperatorBehindThief(t *testing.T) {
 	r := startRemote(t, nil)
-	thief, err := port.Listen("127.0.0.1:0", r.key, "gateway-1")
+	thief, err := transport.Listen("127.0.0.1:0", r.key, "gateway-1")
 	await.NoError(t, err)
 	defer thief.Close()
 	go thief.Run(t.Context())
@@ -52,7 +52,7 @@ func TestOperatorBehindThief(t *testing.T) {
 	fromOperator, err := l.Accept()
 	await.NoError(t, err)
 	defer fromOperator.Close()
-	d, err := port.NewDialer(r.key, "operator.cistern.internal") // the thief can choose any name
+	d, err := transport.NewDialer(r.key, "operator.cistern.internal") // the thief can choose any name
 	await.NoError(t, err)
 	toGateway, err := d.Dial(t.Context(), r.port.Addr().String(), Protocol)
 	await.NoError(t, err)

@@ -8,7 +8,7 @@ import (
 
 	"cistern/agent/admin/backup"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 )
 
 // maxDocumentBytes is the size of a request with a settings.Document.
@@ -17,18 +17,18 @@ const maxDocumentBytes = 4 << 20
 // Admin requests for the site config: see package settings. A standalone gateway takes them as well.
 var (
 	// GetSettings returns the documents of the site, without the contents of their files, and the gateways' reports.
-	GetSettings = query[*settings.Site](route{pattern: "GET /config", unavailable: errNoSettings})
+	GetSettings = query[*siteconfig.Site](route{pattern: "GET /config", unavailable: errNoSettings})
 	// ValidateSettings returns the errors that this gateway's configuration would have with a document. It changes nothing.
-	ValidateSettings = order[settings.Document, config.Errors](route{pattern: "POST /config/validate", unavailable: errNoSettings, bytesMax: maxDocumentBytes, audit: notAudited})
+	ValidateSettings = order[siteconfig.Document, config.Errors](route{pattern: "POST /config/validate", unavailable: errNoSettings, bytesMax: maxDocumentBytes, audit: notAudited})
 	// ProposeSettings begins the rollout of a document to all gateways. Files that the site has may lack their content.
 	ProposeSettings = action[Proposal](route{pattern: "POST /config/propose", unavailable: errNoSettings, bytesMax: maxDocumentBytes})
 	// CheckRollout runs the health check for the proposed document.
 	CheckRollout = query[RolloutHealth](route{pattern: "GET /config/health", unavailable: errNoSettings})
 	// ConfirmSettings commits the proposed document if it passes the health check. The request is that document with Confirmed set,
 	// and a signature for this.
-	ConfirmSettings = action[settings.Document](route{pattern: "POST /config/confirm", unavailable: errNoSettings, bytesMax: maxDocumentBytes})
+	ConfirmSettings = action[siteconfig.Document](route{pattern: "POST /config/confirm", unavailable: errNoSettings, bytesMax: maxDocumentBytes})
 	// CancelSettings rolls a revision back.
-	CancelSettings = action[settings.Cancellation](route{pattern: "POST /config/cancel", unavailable: errNoSettings})
+	CancelSettings = action[siteconfig.Cancellation](route{pattern: "POST /config/cancel", unavailable: errNoSettings})
 	// GetBackup returns the site's configuration and users, with their secrets.
 	GetBackup = order[struct{}, *backup.Backup](route{pattern: "POST /backup", unavailable: errNoSettings})
 	// PrepareRestore is GetBackup for the comparison with a backup. It has a name of its own for the audit log.
@@ -39,7 +39,7 @@ var errNoSettings = errors.New("this gateway has no settings of a site")
 
 // Proposal is the request of ProposeSettings.
 type Proposal struct {
-	settings.Document
+	siteconfig.Document
 	Force bool `json:"force,omitempty"` // the gateways only have to run it
 }
 

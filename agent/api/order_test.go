@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	settings "cistern/agent/config/siteconfig"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/config/siteconfig"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/await"
 )
 
@@ -38,7 +38,7 @@ func TestOrders(t *testing.T) {
 		t.Errorf("elect: got %+v, want %+v", got, want)
 	}
 	roundTrip(t, GetLogins, UserQuery{"anna"}, nil) // GET with a body
-	roundTrip(t, ConfirmSettings.order, settings.Document{Text: strings.Repeat("#", 2*orderBytesMax)}, struct{}{})
+	roundTrip(t, ConfirmSettings.order, siteconfig.Document{Text: strings.Repeat("#", 2*orderBytesMax)}, struct{}{})
 
 	paused := roundTrip(t, PauseDrain, PauseOrder{Stream: "mqtt", Partition: AllPartitions, On: true},
 		PauseAnswer{Elsewhere: []DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})
@@ -56,9 +56,9 @@ func TestOrdersWithoutHandlers(t *testing.T) {
 	s, _ := start(t, example())
 	c := NewClient(s.Socket)
 	for want, patterns := range map[error]string{
-		ErrNoSite:           "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite",
-		ErrNoUplink:         "POST /drain/pause, POST /drain/skip, POST /drain/retry",
-		update.ErrNoPackage: "GET /update, POST /update, POST /update/install",
+		ErrNoSite:            "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite",
+		ErrNoUplink:          "POST /drain/pause, POST /drain/skip, POST /drain/retry",
+		upgrade.ErrNoPackage: "GET /update, POST /update, POST /update/install",
 	} {
 		for pattern := range strings.SplitSeq(patterns, ", ") {
 			if _, err := call[struct{}](t.Context(), c, pattern, struct{}{}); !errors.Is(err, want) {

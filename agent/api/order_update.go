@@ -10,27 +10,27 @@ import (
 	"sync"
 	"time"
 
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 )
 
 // Orders for a gateway that runs from the Debian package. update.System explains them.
 var (
 	// GetUpdateState returns the gateway's package and its last update.
-	GetUpdateState = query[*UpdateState](route{pattern: "GET /update", unavailable: update.ErrNoPackage})
+	GetUpdateState = query[*UpdateState](route{pattern: "GET /update", unavailable: upgrade.ErrNoPackage})
 	// Client.SendUpdate sends a package to Server.ReceiveUpdate.
 	_ = declare(route{pattern: "POST /update", serve: (*Server).serveUpdate})
 	// GetFlow returns what flows through the site now, for InstallOrder.Before.
-	GetFlow = query[*Flow](route{pattern: "GET /flow", unavailable: update.ErrNoPackage})
+	GetFlow = query[*Flow](route{pattern: "GET /flow", unavailable: upgrade.ErrNoPackage})
 	// InstallUpdate begins the trial of the package that was sent. The gateway restarts.
-	InstallUpdate = action[InstallOrder](route{pattern: "POST /update/install", unavailable: update.ErrNoPackage})
+	InstallUpdate = action[InstallOrder](route{pattern: "POST /update/install", unavailable: upgrade.ErrNoPackage})
 )
 
 // UpdateState is the package that a gateway runs from, and its last update.
 type UpdateState struct {
-	update.Package
-	Gateway string         `json:"gateway"`
-	Last    update.Attempt `json:"last,omitzero"`
-	Missing []string       `json:"missing,omitempty"` // conditions for the end of a trial that the gateway does not meet
+	upgrade.Package
+	Gateway string          `json:"gateway"`
+	Last    upgrade.Attempt `json:"last,omitzero"`
+	Missing []string        `json:"missing,omitempty"` // conditions for the end of a trial that the gateway does not meet
 }
 
 // InstallOrder is the request of InstallUpdate.
@@ -52,7 +52,7 @@ const (
 // serveUpdate passes a package on while it arrives.
 func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	if s.ReceiveUpdate == nil {
-		writeJSON(w, http.StatusConflict, errorBody{update.ErrNoPackage.Error()})
+		writeJSON(w, http.StatusConflict, errorBody{upgrade.ErrNoPackage.Error()})
 		return
 	}
 	select {
@@ -63,8 +63,8 @@ func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	}
 	done := sync.OnceFunc(func() { <-s.updates })
 	defer done()
-	if r.ContentLength > update.BytesMax {
-		writeJSON(w, http.StatusRequestEntityTooLarge, errorBody{fmt.Sprintf("the file is too large for an update: %d bytes, and the limit is %d", r.ContentLength, update.BytesMax)})
+	if r.ContentLength > upgrade.BytesMax {
+		writeJSON(w, http.StatusRequestEntityTooLarge, errorBody{fmt.Sprintf("the file is too large for an update: %d bytes, and the limit is %d", r.ContentLength, upgrade.BytesMax)})
 		return
 	}
 	control := http.NewResponseController(w)
@@ -72,7 +72,7 @@ func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), updateTimeout)
 	defer cancel()
 	q := r.URL.Query()
-	err := s.ReceiveUpdate(ctx, &updateBody{http.MaxBytesReader(w, r.Body, update.BytesMax), control}, q.Get("signature"))
+	err := s.ReceiveUpdate(ctx, &updateBody{http.MaxBytesReader(w, r.Body, upgrade.BytesMax), control}, q.Get("signature"))
 	done() // before the response, since the client may then send the next file at once
 	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout))
 	if err == nil {

@@ -15,7 +15,7 @@ import (
 	"testing/iotest"
 	"time"
 
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/await"
 )
 
@@ -26,12 +26,12 @@ type fakeUpdates struct {
 }
 
 func (u *fakeUpdates) State(context.Context) (*UpdateState, error) {
-	return &UpdateState{Package: update.Package{Version: "1.0"}, Missing: []string{"a partition"}}, nil
+	return &UpdateState{Package: upgrade.Package{Version: "1.0"}, Missing: []string{"a partition"}}, nil
 }
 
 func (u *fakeUpdates) Receive(_ context.Context, file io.Reader, signature string) error {
 	if signature != "good" {
-		return update.ErrSignature
+		return upgrade.ErrSignature
 	}
 	u.receiving.Store(true)
 	defer u.receiving.Store(false)
@@ -81,15 +81,15 @@ func TestUpdate(t *testing.T) {
 // The client gets the gateway's error even if the file is not sent completely.
 func TestRefusedUpdate(t *testing.T) {
 	c, _, r := startUpdates(t)
-	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "bad"); err == nil || !strings.Contains(err.Error(), update.ErrSignature.Error()) {
-		t.Errorf("wrong signature: got %v, want %v", err, update.ErrSignature)
+	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "bad"); err == nil || !strings.Contains(err.Error(), upgrade.ErrSignature.Error()) {
+		t.Errorf("wrong signature: got %v, want %v", err, upgrade.ErrSignature)
 	}
 	unread := iotest.ErrReader(errors.New("the file must not be read"))
-	if err := c.SendUpdate(t.Context(), unread, update.BytesMax+1, "good"); err == nil || !strings.Contains(err.Error(), "the limit is 67108864") {
+	if err := c.SendUpdate(t.Context(), unread, upgrade.BytesMax+1, "good"); err == nil || !strings.Contains(err.Error(), "the limit is 67108864") {
 		t.Errorf("file above the limit: got %v, want an error with the limit", err)
 	}
 	r.ReceiveUpdate = nil
-	if err := c.SendUpdate(t.Context(), unread, 1<<20, "good"); !errors.Is(err, update.ErrNoPackage) {
+	if err := c.SendUpdate(t.Context(), unread, 1<<20, "good"); !errors.Is(err, upgrade.ErrNoPackage) {
 		t.Errorf("without a package: got %v, want ErrNoPackage", err)
 	}
 }

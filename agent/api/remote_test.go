@@ -17,11 +17,11 @@ import (
 	"testing"
 
 	"cistern/agent/admin/audit"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -30,7 +30,7 @@ type remoteServer struct {
 	*Server
 	key       sitekey.Key // of the site
 	operator  *operator.Key
-	port      *port.Port
+	port      *transport.Port
 	log       await.Buffer // log of the Server
 	evacuated atomic.Bool
 }
@@ -46,7 +46,7 @@ func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 	if r.operator, err = operator.Generate("anna"); err != nil {
 		t.Fatal(err)
 	}
-	if r.port, err = port.Listen("127.0.0.1:0", r.key, "gateway-1"); err != nil {
+	if r.port, err = transport.Listen("127.0.0.1:0", r.key, "gateway-1"); err != nil {
 		t.Fatal(err)
 	}
 	r.port.Logger = slog.New(slog.DiscardHandler)
@@ -114,7 +114,7 @@ func TestRemoteClient(t *testing.T) {
 		"action=tail " + anna + " result=started",
 		"action=site.evacuate " + anna + " result=ok",
 		`action=site.evacuate who="holder of the site key" via="site port" from=127.0.0.1 result=denied`,
-		`action=site.remove who="unix user ` + owner.Name(os.Getuid()) + `" via=socket from="" result=failed`,
+		`action=site.remove who="unix user ` + privdrop.Name(os.Getuid()) + `" via=socket from="" result=failed`,
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got the audit records\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
@@ -156,7 +156,7 @@ func TestRemoteClientWithoutGateway(t *testing.T) {
 		t.Errorf("web server at the address: got %v, want a RecordHeaderError", err)
 	}
 
-	p, err := port.Listen(porttest.Reserve(t), key, "gateway-1") // of a version without this protocol
+	p, err := transport.Listen(porttest.Reserve(t), key, "gateway-1") // of a version without this protocol
 	await.NoError(t, err)
 	p.Logger = slog.New(slog.DiscardHandler)
 	p.Listener("cistern-raft")
@@ -164,7 +164,7 @@ func TestRemoteClientWithoutGateway(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
 	_, err = clientOf(t, p.Addr().String(), key, nil).Status(t.Context())
-	if !errors.Is(err, port.ErrUnknownProtocol) {
+	if !errors.Is(err, transport.ErrUnknownProtocol) {
 		t.Errorf("gateway without this protocol: got %v, want ErrUnknownProtocol", err)
 	}
 	cancel()
@@ -192,7 +192,7 @@ func (b *blockedGateway) Status() *Document {
 func TestRemoteConnectionLimit(t *testing.T) {
 	s := &blockedGateway{gateway: example(), release: make(chan struct{})}
 	r := startRemote(t, func(server *Server) { server.Gatherer = s })
-	d, err := port.NewDialer(r.key, "operator")
+	d, err := transport.NewDialer(r.key, "operator")
 	await.NoError(t, err)
 	var answered, closed atomic.Int64
 	send := func() {
@@ -215,7 +215,7 @@ func TestRemoteConnectionLimit(t *testing.T) {
 	await.True(t, func() bool { return s.calls.Load() == remotesMax }, "remotesMax requests to be served")
 	// The port closes one of these connections. It need not be the last one, since handshakes can
 	// end in another order.
-	for range port.PendingMax + 1 {
+	for range transport.PendingMax + 1 {
 		send()
 	}
 	await.True(t, func() bool { return closed.Load() == 1 }, "one connection to be closed")
@@ -226,7 +226,7 @@ func TestRemoteConnectionLimit(t *testing.T) {
 		t.Errorf("got %d requests served at once, want %d", n, remotesMax)
 	}
 	close(s.release)
-	await.True(t, func() bool { return answered.Load() == remotesMax+port.PendingMax }, "the waiting requests to be answered")
+	await.True(t, func() bool { return answered.Load() == remotesMax+transport.PendingMax }, "the waiting requests to be answered")
 	await.True(t, func() bool {
 		_, err := r.client(t, r.key).Status(t.Context())
 		return err == nil

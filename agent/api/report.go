@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -63,7 +63,7 @@ type Report struct {
 	CardLifeUsed *float64 `json:"card_life_used,omitempty"` // percent; nil if the card does not report it
 	Celsius      *float64 `json:"celsius,omitempty"`        // of the hottest sensor; nil without a sensor
 
-	Changes []settings.Outcome `json:"settings_changes,omitempty"` // as in SettingsState
+	Changes []siteconfig.Outcome `json:"settings_changes,omitempty"` // as in SettingsState
 
 	Warnings     []ActiveWarning `json:"warnings"`                // worst first, each with its advice; at most ReportWarningsMax
 	MoreWarnings int             `json:"more_warnings,omitempty"` // number of warnings that are left out

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/net/netutil"
 
 	"cistern/agent/admin/audit"
-	login "cistern/agent/admin/basicauth"
+	"cistern/agent/admin/basicauth"
 	"cistern/agent/config"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/netutil/admission"
@@ -57,10 +57,10 @@ type Gatherer interface {
 
 // Server serves a gateway's state and takes orders for it. See the package comment.
 type Server struct {
-	Socket   string       // path of the unix socket; "" for none
-	HTTP     string       // TCP address; "" for none
-	Hosts    []string     // further names of HTTP, see admission.Hosts
-	Login    *login.Guard // of users at the TCP address; nil if clients there need none
+	Socket   string           // path of the unix socket; "" for none
+	HTTP     string           // TCP address; "" for none
+	Hosts    []string         // further names of HTTP, see admission.Hosts
+	Login    *basicauth.Guard // of users at the TCP address; nil if clients there need none
 	Gatherer Gatherer
 	Remote   net.Listener // connections of clients that have proved to have the site's key; may be nil
 

@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
-	floating "cistern/gossip/vip"
+	"cistern/gossip/vip"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
 )
@@ -24,7 +24,7 @@ type Site struct {
 	Members []Member      `json:"members"` // by name; this gateway is one of them
 	Quorum  quorum.Status `json:"quorum"`
 
-	Address *floating.Status `json:"address,omitempty"` // for devices; nil if this gateway knows of none
+	Address *vip.Status `json:"address,omitempty"` // for devices; nil if this gateway knows of none
 
 	ReplaceSeconds float64 `json:"replace_seconds"` // a gateway may be away this long until others take its replicas over
 

@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // TailQuery selects committed records.
@@ -48,8 +48,8 @@ func (r *TailRecord) RefusedReason() string {
 	for _, h := range r.Headers {
 		value[h.Key] = h.Value
 	}
-	reason := value[message.HeaderRefused]
-	if client := value[message.HeaderClient]; reason != "" && client != "" {
+	reason := value[record.HeaderRefused]
+	if client := value[record.HeaderClient]; reason != "" && client != "" {
 		return client + ": " + reason
 	}
 	return reason

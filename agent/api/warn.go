@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	settings "cistern/agent/config/siteconfig"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/config/siteconfig"
+	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
@@ -64,7 +64,7 @@ func joinNames(names []string) string {
 // WarnOfSettings sets and clears the warnings about the site's settings. s may be nil.
 func WarnOfSettings(h *Health, s *SettingsState) {
 	s = cmp.Or(s, new(SettingsState))
-	r := cmp.Or(s.Refused, new(settings.Refusal))
+	r := cmp.Or(s.Refused, new(siteconfig.Refusal))
 	h.Update(SettingsRefused, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(SettingsTakenBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(SettingsInherited, s.IsInherited, "revision %d", s.Revision)
@@ -97,9 +97,9 @@ func WarnOfDownlink(h *Health, d *Document) {
 }
 
 // WarnOfUpdate sets and clears the warnings about the last update.
-func WarnOfUpdate(h *Health, last update.Attempt) {
-	h.Update(UpdateOnTrial, last.Result == update.Trying, "version %s", last.Version)
-	h.Update(UpdateRolledBack, last.Result == update.RolledBack, "version %s: %s", last.Version, last.Why)
+func WarnOfUpdate(h *Health, last upgrade.Attempt) {
+	h.Update(UpdateOnTrial, last.Result == upgrade.Trying, "version %s", last.Version)
+	h.Update(UpdateRolledBack, last.Result == upgrade.RolledBack, "version %s: %s", last.Version, last.Why)
 }
 
 // warnOfQuarantine sets and clears the warning about quarantined records.

@@ -10,7 +10,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
-	floating "cistern/gossip/vip"
+	"cistern/gossip/vip"
 )
 
 // warnOfSite sets and clears the warnings about the site and this gateway's part in it.
@@ -52,8 +52,8 @@ func warnOfSite(h *Health, d *Document) {
 const vacantAfter = 5 * time.Second
 
 // warnOfAddress sets and clears the warnings about the site's address. a is nil if the site has none.
-func warnOfAddress(h *Health, a *floating.Status) {
-	a = cmp.Or(a, &floating.Status{})
+func warnOfAddress(h *Health, a *vip.Status) {
+	a = cmp.Or(a, &vip.Status{})
 	h.Update(AddressVacant, a.VacantSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway tries to take it"))
 	h.Update(AddressConflict, a.Conflict != "", "%s answers for %s, which %s holds", a.Conflict, a.Address, a.Holder)
 	h.Update(AddressUnusable, a.Unusable != "", "%s", a.Unusable)

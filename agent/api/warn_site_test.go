@@ -10,7 +10,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
-	floating "cistern/gossip/vip"
+	"cistern/gossip/vip"
 	"cistern/segstore"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
@@ -264,7 +264,7 @@ func TestLinkWarnings(t *testing.T) {
 
 func TestAddressConflictNamesTheMachine(t *testing.T) {
 	var h Health
-	a := &floating.Status{Address: "10.0.0.10", Holder: "a", Conflict: "02:00:00:00:00:01"}
+	a := &vip.Status{Address: "10.0.0.10", Holder: "a", Conflict: "02:00:00:00:00:01"}
 	warnOfAddress(&h, a)
 	const want = "02:00:00:00:00:01 answers for 10.0.0.10, which a holds"
 	if got := h.Active(); len(got) != 1 || got[0].Code != AddressConflict || got[0].Detail != want {

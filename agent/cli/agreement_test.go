@@ -14,7 +14,7 @@ import (
 	"sync"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/transport/sitekey"
@@ -199,7 +199,7 @@ func (a *agreeing) pauseAndKill() {
 func deadGateways(warnings any) (gateways []string) {
 	for _, w := range warnings.([]any) {
 		w := w.(map[string]any)
-		if w["code"] != string(status.GatewayDead) {
+		if w["code"] != string(api.GatewayDead) {
 			continue
 		}
 		if detail, isWarning := w["detail"].(string); isWarning {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 
@@ -52,7 +52,7 @@ func parsePartition(s string) (metadata.PartitionID, error) {
 // parseSelection parses the argument [STREAM[/PARTITION]]. Without it all partitions are selected.
 func parseSelection(args []string) (stream string, partition int32, err error) {
 	if len(args) == 0 {
-		return "", status.AllPartitions, nil
+		return "", api.AllPartitions, nil
 	}
 	if strings.Contains(args[0], "/") {
 		id, err := parsePartition(args[0])
@@ -61,7 +61,7 @@ func parseSelection(args []string) (stream string, partition int32, err error) {
 	if err := metadata.ValidateStreamName(args[0]); err != nil {
 		return "", 0, usageError("`cistern drain` lists partitions", "%w", err)
 	}
-	return args[0], status.AllPartitions, nil
+	return args[0], api.AllPartitions, nil
 }
 
 // parseOffset parses an offset. Commas are allowed, as in the tables: 12,345.

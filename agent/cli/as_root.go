@@ -3,19 +3,19 @@ package cli
 import (
 	"io"
 
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/segstore/vfs"
 )
 
 // asRoot is owner.AsRoot for a function without a result.
 func asRoot(f func() error) error {
-	_, err := owner.AsRoot(func() (struct{}, error) { return struct{}{}, f() })
+	_, err := privdrop.AsRoot(func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
 // asRootAt is owner.AsRoot for a function that reads or opens one of the administrator's files.
 func asRootAt[T any](f func(string) (T, error), path string) (T, error) {
-	return owner.AsRoot(func() (T, error) { return f(path) })
+	return privdrop.AsRoot(func() (T, error) { return f(path) })
 }
 
 // rootFS is vfs.OS with root's permissions, while the rest of the process reads a data directory with those of the gateway's user.

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/admin/audit"
-	owner "cistern/agent/host/privdrop"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/host/privdrop"
 	"cistern/gossip/metadata"
 )
 
@@ -29,15 +29,15 @@ drain it upstream as well:
 
 func newAudit() *cobra.Command {
 	var asJSON bool
-	q := status.TailQuery{Filter: "#", Stream: metadata.AuditStream, Beginning: true}
+	q := api.TailQuery{Filter: "#", Stream: metadata.AuditStream, Beginning: true}
 	c := gatewayCommand(&cobra.Command{
 		Use:   "audit",
 		Short: "print who has changed something or exported data",
 		Long:  auditHelp,
 		Args:  arguments(0, 0, "no arguments"),
-	}, func(c *cobra.Command, client *status.Client, _ []string) error {
+	}, func(c *cobra.Command, client *api.Client, _ []string) error {
 		out, lastOf := c.OutOrStdout(), map[string]string{} // the last ID of each gateway: a crash may repeat its last record
-		err := client.Tail(c.Context(), q, func(tailed *status.TailRecord) error {
+		err := client.Tail(c.Context(), q, func(tailed *api.TailRecord) error {
 			var r audit.Record
 			if tailed.Value == nil || json.Unmarshal([]byte(*tailed.Value), &r) != nil {
 				return writeLine(c.ErrOrStderr(), "The record at offset %d can't be read.", tailed.Offset)
@@ -82,7 +82,7 @@ func showAuditRecord(w io.Writer, r *audit.Record) error {
 // gateway. Root has to have the permissions of the gateway's user. A failure is only a warning: the
 // directory may be on a disk that can only be read any more.
 func auditOffline(c *cobra.Command, data, action string, details any) {
-	r := audit.Record{Who: "unix user " + owner.Name(os.Getuid()), SudoUser: os.Getenv("SUDO_USER"), Via: audit.ViaFiles,
+	r := audit.Record{Who: "unix user " + privdrop.Name(os.Getuid()), SudoUser: os.Getenv("SUDO_USER"), Via: audit.ViaFiles,
 		Action: action, Details: details, Result: audit.Started}
 	if err := audit.Spool(data, r); err != nil {
 		writeLine(c.ErrOrStderr(), "Warning: this is not in the gateway's audit log: %s", err)

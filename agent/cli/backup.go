@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/admin/backup"
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/human"
 )
@@ -36,8 +36,8 @@ func newBackup() *cobra.Command {
 		Short: "save the configuration, users and ACLs of a site",
 		Long:  backupHelp,
 		Args:  arguments(0, 1, "one FILE at most"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
-		b, err := requireBackup(status.GetBackup.Send(c.Context(), client, struct{}{}))
+	}, func(c *cobra.Command, client *api.Client, args []string) error {
+		b, err := requireBackup(api.GetBackup.Send(c.Context(), client, struct{}{}))
 		if err != nil {
 			return err
 		}
@@ -101,7 +101,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err != nil {
 		return err
 	}
-	current, err := requireBackup(status.PrepareRestore.Send(c.Context(), change.client, struct{}{}))
+	current, err := requireBackup(api.PrepareRestore.Send(c.Context(), change.client, struct{}{}))
 	if err != nil {
 		return unchanged(err)
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/firmware/board"
 	"cistern/gossip/base/human"
 )
@@ -52,7 +52,7 @@ func newBoard() *cobra.Command {
 // showHardware prints a line for each disk, LED and GPIO chip.
 func showHardware(b *strings.Builder, p colors, h *hardware) {
 	var t pairs
-	boardLines(&t, &status.Board{Report: *h.Report})
+	boardLines(&t, &api.Board{Report: *h.Report})
 	for i := range h.Disks {
 		t.add("card", cardLine(&h.Disks[i]))
 	}
@@ -70,7 +70,7 @@ func showHardware(b *strings.Builder, p colors, h *hardware) {
 
 // boardLines adds a line for the board, with its last power failure, and one for the card that
 // holds the data. Unknown values are left out.
-func boardLines(t *pairs, b *status.Board) {
+func boardLines(t *pairs, b *api.Board) {
 	if b == nil {
 		return
 	}

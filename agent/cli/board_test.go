@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/firmware/board"
 )
 
@@ -14,14 +14,14 @@ func TestBoardLines(t *testing.T) {
 	counted := disk
 	counted.WrittenTotal, counted.Recent = 9<<30, &board.Written{Seconds: 25 * 3600, Bytes: 5 << 30, Journal: 4 << 30}
 	protected := board.Disk{Device: "sda", Kind: board.Other, WriteProtected: true}
-	boardWith := func(device string, disks ...board.Disk) *status.Board {
-		return &status.Board{Report: board.Report{Disks: disks}, DataOn: device}
+	boardWith := func(device string, disks ...board.Disk) *api.Board {
+		return &api.Board{Report: board.Report{Disks: disks}, DataOn: device}
 	}
 	all := boardWith("mmcblk0", protected, disk)
 	all.Model, all.Temperatures, all.Supply = "Raspberry Pi CM4", []board.Temperature{{Celsius: 48.2}, {Celsius: 51}}, &board.Supply{UnderVoltage: true}
-	all.PowerFail = &status.PowerFail{At: time.Now().Add(-3 * time.Hour), Clean: true, CleanSeconds: 0.031}
+	all.PowerFail = &api.PowerFail{At: time.Now().Add(-3 * time.Hour), Clean: true, CleanSeconds: 0.031}
 	for name, test := range map[string]struct {
-		b    *status.Board
+		b    *api.Board
 		want string
 	}{
 		"no report yet":       {nil, ""},
@@ -29,7 +29,7 @@ func TestBoardLines(t *testing.T) {
 		"every value": {all, "board    Raspberry Pi CM4, 51 °C, under-voltage, power failed 3h0m ago, clean stop after 31 ms\n" +
 			"card     mmcblk0 eMMC BJTD4R, 32G, 1.0G written since boot, up to 20 % of its life used\n"},
 		"writes of the last day": {boardWith("mmcblk0", counted), "card     mmcblk0 eMMC BJTD4R, 32G, 9.0G written since this gateway first used it, 5.0G in the last 1d1h of uptime (4.0G by the journal), up to 20 % of its life used\n"},
-		"no clean stop":          {&status.Board{PowerFail: &status.PowerFail{At: time.Now().Add(-90 * time.Second)}}, "board    power failed 1m ago, no clean stop in time\n"},
+		"no clean stop":          {&api.Board{PowerFail: &api.PowerFail{At: time.Now().Add(-90 * time.Second)}}, "board    power failed 1m ago, no clean stop in time\n"},
 		"write-protected disk":   {boardWith("sda", protected), "card     sda, 0B, write-protected, 0B written since boot\n"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -15,9 +15,9 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/admin/bundle"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	owner "cistern/agent/host/privdrop"
-	status "cistern/agent/api"
+	"cistern/agent/host/privdrop"
 	"cistern/segstore"
 )
 
@@ -58,7 +58,7 @@ func newBundle() *cobra.Command {
 			folder := "cistern-" + fileName(name) + "-" + time.Now().UTC().Format("20060102-150405")
 			path := cmp.Or(out, folder+".tar.gz")
 			// O_EXCL follows no link.
-			file, err := owner.AsRoot(func() (*os.File, error) { return os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600) })
+			file, err := privdrop.AsRoot(func() (*os.File, error) { return os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600) })
 			if errors.Is(err, fs.ErrPermission) {
 				return withHint(err, "name a file in a folder of yours with --out")
 			}
@@ -102,7 +102,7 @@ func fileName(name string) string {
 // bundleParts returns the name of the gateway and the parts of its bundle.
 func bundleParts(c *cobra.Command, gateway *gatewayFlags) (name string, parts []bundle.Part, err error) {
 	client, err := gateway.client()
-	var d *status.Document
+	var d *api.Document
 	if err == nil {
 		d, err = client.Status(c.Context())
 	}
@@ -114,14 +114,14 @@ func bundleParts(c *cobra.Command, gateway *gatewayFlags) (name string, parts []
 		return name, parts, err
 	}
 	_, missing := os.Stat(config.Default().Gateway.Data)
-	if *gateway == (gatewayFlags{}) && errors.Is(err, status.ErrNotRunning) && errors.Is(missing, fs.ErrNotExist) {
+	if *gateway == (gatewayFlags{}) && errors.Is(err, api.ErrNotRunning) && errors.Is(missing, fs.ErrNotExist) {
 		return "", nil, &exitError{errors.New("there is no gateway on this machine"),
 			"name one with --gateway HOST and --key-file FILE, or the data folder of a stopped one with --data", exitNotRunning}
 	}
 	if err != nil {
 		name, parts = stoppedParts(gateway, err, showProgress(c.ErrOrStderr()))
 	}
-	if client != nil && err != nil && !errors.Is(err, status.ErrNotRunning) { // it may hang
+	if client != nil && err != nil && !errors.Is(err, api.ErrNotRunning) { // it may hang
 		parts = append(parts, logPart(client), goroutinesPart(client))
 	}
 	return name, append(parts, bundle.Part{Name: "journal.txt", Content: "log of the service, also of earlier runs", Timeout: bundlePartTimeout, Get: bundle.Journal}), nil
@@ -136,22 +136,22 @@ var commonParts = []struct{ name, content string }{
 }
 
 // servedPart returns a part that the gateway serves at a path.
-func servedPart(client *status.Client, path, name, content string) bundle.Part {
+func servedPart(client *api.Client, path, name, content string) bundle.Part {
 	return bundle.Part{Name: name, Content: content, Timeout: bundlePartTimeout, Get: func(ctx context.Context, w io.Writer) error {
 		return client.Copy(ctx, path, w)
 	}}
 }
 
-func logPart(client *status.Client) bundle.Part {
+func logPart(client *api.Client) bundle.Part {
 	return servedPart(client, "/bundle/log.txt", "log.txt", "latest lines of the log since the start")
 }
 
-func goroutinesPart(client *status.Client) bundle.Part {
+func goroutinesPart(client *api.Client) bundle.Part {
 	return servedPart(client, "/debug/pprof/goroutine?debug=1", "goroutines.txt", "goroutines")
 }
 
 // runningParts returns the parts that a running gateway makes.
-func runningParts(client *status.Client, d *status.Document) (parts []bundle.Part) {
+func runningParts(client *api.Client, d *api.Document) (parts []bundle.Part) {
 	add := func(name, content string, get func(context.Context, io.Writer) error) {
 		parts = append(parts, bundle.Part{Name: name, Content: content, Timeout: bundlePartTimeout, Get: get})
 	}
@@ -168,7 +168,7 @@ func runningParts(client *status.Client, d *status.Document) (parts []bundle.Par
 			continue
 		}
 		add("status-"+fileName(m.Name)+".json", "state of "+m.Name, func(ctx context.Context, w io.Writer) error {
-			if m.State != status.MemberAlive {
+			if m.State != api.MemberAlive {
 				return fmt.Errorf("%s is %s", m.Name, m.State)
 			}
 			other, err := client.Of(m.Name).Status(ctx)

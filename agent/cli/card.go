@@ -12,7 +12,7 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/firmware/board"
 	"cistern/firmware/card"
 )
@@ -85,8 +85,8 @@ func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error
 	if content.UserData != "" {
 		writeLine(&b, "%s replaces the settings of Raspberry Pi Imager, unless the card has booted before.", content.UserData)
 	}
-	if files[update.PublicFile] == "" {
-		writeLine(&b, "Warning: without %s the gateway accepts no `cistern update`; `cistern update keygen %s` makes it.", update.PublicFile, folder)
+	if files[upgrade.PublicFile] == "" {
+		writeLine(&b, "Warning: without %s the gateway accepts no `cistern update`; `cistern update keygen %s` makes it.", upgrade.PublicFile, folder)
 	}
 	if content.Packages["arm64"]+content.Packages["armhf"] == "" {
 		writeLine(&b, "Warning: a Raspberry Pi needs the package for arm64 or armhf.")
@@ -127,15 +127,15 @@ func addFolder(content *card.Content, folder string) (version string, err error)
 		switch name, path := e.Name(), filepath.Join(folder, e.Name()); {
 		case name == card.UserDataFile:
 			content.UserData = path
-		case name == update.PublicFile:
-			if _, err := update.ReadPublicKeys(path); err != nil {
+		case name == upgrade.PublicFile:
+			if _, err := upgrade.ReadPublicKeys(path); err != nil {
 				return "", err
 			}
 			content.Site[name] = path
 		case filepath.Ext(name) == ".nmconnection" && name[0] != '.':
 			content.Site[name] = path
 		case strings.HasPrefix(name, "cistern") && filepath.Ext(name) == ".deb":
-			p, err := update.ReadPackage(path)
+			p, err := upgrade.ReadPackage(path)
 			if err != nil {
 				return "", err
 			}

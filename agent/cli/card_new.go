@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/transport/sitekey"
@@ -125,7 +125,7 @@ func makeSiteFolder(dir string, by operator.PublicKey) error {
 	if err := key.Save(filepath.Join(dir, siteKeyFile)); err != nil {
 		return err
 	}
-	return update.WriteKeys(dir)
+	return upgrade.WriteKeys(dir)
 }
 
 // siteNameWord matches the parts of a folder's name that are valid in topics.

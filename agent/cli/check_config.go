@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"cistern/agent"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 )
 
 // checkConfig prints the result of checking a configuration. Unless it is for a machine elsewhere, it also checks whether a
@@ -40,7 +40,7 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewh
 		}
 		if kind := agent.InMemory(conf.Gateway.Data); kind != "" {
 			warnings = append(warnings, fmt.Sprintf("%s is in memory, on %s: a power cut deletes its records, and the service does not start. %s",
-				conf.Gateway.Data, kind, status.DataInMemory.Warning().Advice))
+				conf.Gateway.Data, kind, api.DataInMemory.Warning().Advice))
 		}
 	}
 	if err := writeLine(out, "%s is fine", name); err != nil {

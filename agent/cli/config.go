@@ -5,9 +5,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 )
 
 const configHelp = `Config prints a sample configuration: the 20 keys that a usual site needs, each
@@ -57,15 +57,15 @@ func newConfigCancel() *cobra.Command {
 		Short: "end the trial of a change, and return to the former settings",
 		Long:  configCancelHelp,
 		Args:  arguments(0, 0, "no arguments"),
-	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		site, err := status.GetSettings.Send(c.Context(), client)
+	}, func(c *cobra.Command, client *api.Client, _ []string) error {
+		site, err := api.GetSettings.Send(c.Context(), client)
 		if err != nil {
 			return err
 		}
 		if site.Proposed == nil || site.Cancelled.Revision == site.Proposed.Revision {
 			return errors.New("no change is on trial")
 		}
-		if err := status.CancelSettings.Send(c.Context(), client, settings.Cancellation{Revision: site.Proposed.Revision}); err != nil {
+		if err := api.CancelSettings.Send(c.Context(), client, siteconfig.Cancellation{Revision: site.Proposed.Revision}); err != nil {
 			return err
 		}
 		return printf(c, "revision %d is cancelled: the gateways return to their former settings\n", site.Proposed.Revision)

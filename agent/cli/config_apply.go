@@ -3,7 +3,7 @@ package cli
 import (
 	"github.com/spf13/cobra"
 
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/gossip/base/textfile"
 )
 
@@ -32,7 +32,7 @@ func newConfigApply() *cobra.Command {
 			}
 			return change.draft.Apply(change.layers, change.file, change.text)
 		},
-		changeBlind: func(order settings.Editor, args []string) error {
+		changeBlind: func(order siteconfig.Editor, args []string) error {
 			text, err := read(args[0])
 			if err != nil {
 				return err

@@ -12,9 +12,9 @@ import (
 	"github.com/aymanbagabas/go-udiff"
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 )
 
@@ -23,7 +23,7 @@ type configCommand struct {
 	// change makes the command's changes in change.draft.
 	change func(c *cobra.Command, change *configChange, args []string) error
 	// changeBlind makes them without the present config, for --through-centre. It is nil if the command needs that.
-	changeBlind func(order settings.Editor, args []string) error
+	changeBlind func(order siteconfig.Editor, args []string) error
 }
 
 // build adds the flags to c, and lets it run the command.
@@ -37,7 +37,7 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 	}
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if centre.isSet {
-			o := &settings.Order{Change: settings.Change{Trial: flags.within, Force: flags.force}}
+			o := &siteconfig.Order{Change: siteconfig.Change{Trial: flags.within, Force: flags.force}}
 			if err := cmd.changeBlind(o, args); err != nil {
 				return err
 			}
@@ -83,7 +83,7 @@ type rolloutFlags struct {
 
 func (f *rolloutFlags) add(c *cobra.Command) {
 	f.addClientFlags(c)
-	c.Flags().DurationVar(&f.within, "within", settings.TrialDefault, "the longest `TIME` of the trial")
+	c.Flags().DurationVar(&f.within, "within", siteconfig.TrialDefault, "the longest `TIME` of the trial")
 	c.Flags().BoolVar(&f.force, "force", false, "commit without the health check")
 	withYes(c)
 }
@@ -91,14 +91,14 @@ func (f *rolloutFlags) add(c *cobra.Command) {
 // configChange is a change of the site config.
 type configChange struct {
 	flags  *rolloutFlags
-	client *status.Client
+	client *api.Client
 	key    *operator.Key // nil if the operator has none
-	site   *settings.Site
+	site   *siteconfig.Site
 	layers config.Layers // of the gateway, with the committed site config
-	draft  *settings.Draft
+	draft  *siteconfig.Draft
 
-	file, text string             // from which the change was made, for the places of errors; "" for arguments
-	next       *settings.Document // set by preview; nil if nothing changes
+	file, text string               // from which the change was made, for the places of errors; "" for arguments
+	next       *siteconfig.Document // set by preview; nil if nothing changes
 }
 
 // begin reads the present config.
@@ -117,21 +117,21 @@ func (f *rolloutFlags) begin(c *cobra.Command) (change *configChange, err error)
 	return change, confirmForeign(c, change.committed(), key)
 }
 
-func newConfigChange(ctx context.Context, f *rolloutFlags, client *status.Client, key *operator.Key) (change *configChange, err error) {
+func newConfigChange(ctx context.Context, f *rolloutFlags, client *api.Client, key *operator.Key) (change *configChange, err error) {
 	change = &configChange{flags: f, client: client, key: key}
-	if change.site, err = status.GetSettings.Send(ctx, client); err != nil {
+	if change.site, err = api.GetSettings.Send(ctx, client); err != nil {
 		return nil, err
 	}
 	if change.layers, err = client.Layers(ctx); err != nil {
 		return nil, err
 	}
 	change.layers.Site = change.committed().Text
-	change.draft, err = settings.Edit(change.committed())
+	change.draft, err = siteconfig.Edit(change.committed())
 	return change, err
 }
 
-func (ch *configChange) committed() *settings.Document {
-	return cmp.Or(ch.site.Confirmed, ch.site.Inherited, new(settings.Document))
+func (ch *configChange) committed() *siteconfig.Document {
+	return cmp.Or(ch.site.Confirmed, ch.site.Inherited, new(siteconfig.Document))
 }
 
 // preview has the gateway validate the draft, prints its effect, and sets ch.next.
@@ -144,7 +144,7 @@ func (ch *configChange) preview(c *cobra.Command) error {
 	if err != nil || next.HasSameSettings(ch.committed()) && ch.site.Inherited == nil {
 		return err
 	}
-	errs, err := status.ValidateSettings.Send(c.Context(), ch.client, *next)
+	errs, err := api.ValidateSettings.Send(c.Context(), ch.client, *next)
 	if err != nil {
 		return unchanged(err)
 	}
@@ -169,8 +169,8 @@ func (ch *configChange) describe(ctx context.Context, p colors) string {
 	if len(ch.site.Alive) < 2 {
 		return text
 	}
-	gateways := status.GatewaysFunc(func(name string) (*status.Client, error) { return ch.client.Of(name), nil })
-	for _, r := range status.Ask(gateways, ch.site.Alive, func(c *status.Client) (config.Layers, error) { return c.Layers(ctx) }) {
+	gateways := api.GatewaysFunc(func(name string) (*api.Client, error) { return ch.client.Of(name), nil })
+	for _, r := range api.Ask(gateways, ch.site.Alive, func(c *api.Client) (config.Layers, error) { return c.Layers(ctx) }) {
 		if r.Err != nil {
 			text += fmt.Sprintf("The changes on %s are not known: %s\n", printable(r.Gateway), printable(r.Err.Error()))
 		} else if other := ch.diff(r.Answer); !slices.Equal(changedLines(other), changedLines(own)) {
@@ -182,7 +182,7 @@ func (ch *configChange) describe(ctx context.Context, p colors) string {
 
 // diff returns the change of a gateway's effective configuration as a unified diff, without its header.
 func (ch *configChange) diff(l config.Layers) string {
-	format := func(site string, d *settings.Document) string {
+	format := func(site string, d *siteconfig.Document) string {
 		l.Site = site
 		return config.Format(l.Options(false), func(o config.Option) string {
 			path, _ := o.Value.(string)

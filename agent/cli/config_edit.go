@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/gossip/base/textfile"
 )
 
@@ -41,7 +41,7 @@ func newConfigEdit() *cobra.Command {
 			_, err = os.Stat(file)
 		} else if dir, err = os.MkdirTemp("", "cistern-"); err == nil {
 			file = filepath.Join(dir, "config.toml")
-			err = os.WriteFile(file, []byte(editHeader+revisionLine(change)+"\n\n"+settings.Editable(change.layers)), 0o600)
+			err = os.WriteFile(file, []byte(editHeader+revisionLine(change)+"\n\n"+siteconfig.Editable(change.layers)), 0o600)
 		}
 		if err != nil {
 			return err

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 )
 
 const configSetHelp = `Set changes settings of all gateways of the site, or of a gateway on its own.
@@ -46,7 +46,7 @@ func newConfigSet() *cobra.Command {
 		Short: "change settings of all gateways",
 		Long:  configSetHelp,
 		Args:  arguments(1, 1000, "one or more KEY=VALUE"),
-	}, func(d settings.Editor, args []string) error {
+	}, func(d siteconfig.Editor, args []string) error {
 		for _, arg := range args {
 			key, value, ok := strings.Cut(arg, "=")
 			if !ok {
@@ -73,7 +73,7 @@ func newConfigUnset() *cobra.Command {
 		Short: "remove settings, so that the gateways' files apply again",
 		Long:  configUnsetHelp,
 		Args:  arguments(1, 1000, "one or more KEYs"),
-	}, func(d settings.Editor, args []string) error {
+	}, func(d siteconfig.Editor, args []string) error {
 		for _, key := range args {
 			if err := d.Unset(key); err != nil {
 				return withHint(err, "`cistern config show --site-only` prints it; `cistern config edit` also removes options of the local config")
@@ -84,7 +84,7 @@ func newConfigUnset() *cobra.Command {
 }
 
 // stepsCommand returns c as a command whose change does not depend on the present config.
-func stepsCommand(c *cobra.Command, edit func(d settings.Editor, args []string) error) *cobra.Command {
+func stepsCommand(c *cobra.Command, edit func(d siteconfig.Editor, args []string) error) *cobra.Command {
 	change := func(_ *cobra.Command, change *configChange, args []string) error { return edit(change.draft, args) }
 	return configCommand{change: change, changeBlind: edit}.build(c)
 }

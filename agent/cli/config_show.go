@@ -11,9 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/gossip/base/human"
 )
 
@@ -67,8 +67,8 @@ func newConfigShow() *cobra.Command {
 
 // shownConfig is the output of config show.
 type shownConfig struct {
-	*settings.Site                 // nil if the gateway does not run
-	Options        []config.Option `json:"options,omitempty"`
+	*siteconfig.Site                 // nil if the gateway does not run
+	Options          []config.Option `json:"options,omitempty"`
 
 	layers config.Layers
 }
@@ -79,15 +79,15 @@ func readShownConfig(ctx context.Context, gateway *gatewayFlags, of string) (*sh
 		return nil, err
 	}
 	layers, err := client.Of(of).Layers(ctx)
-	if errors.Is(err, status.ErrNotRunning) && of == "" && gateway.config+gateway.data != "" {
+	if errors.Is(err, api.ErrNotRunning) && of == "" && gateway.config+gateway.data != "" {
 		c, err := gateway.loadEffective()
 		return &shownConfig{layers: c.Layers()}, err
 	}
 	if err != nil {
 		return nil, err
 	}
-	site, _ := status.GetSettings.Send(ctx, client) // a gateway that waits for its site has none
-	return &shownConfig{Site: cmp.Or(site, new(settings.Site)), layers: layers}, nil
+	site, _ := api.GetSettings.Send(ctx, client) // a gateway that waits for its site has none
+	return &shownConfig{Site: cmp.Or(site, new(siteconfig.Site)), layers: layers}, nil
 }
 
 func originOf(o config.Option) string {
@@ -114,7 +114,7 @@ func (s *shownConfig) writeHeader(b *strings.Builder) {
 		fmt.Fprintf(b, "# revision %d of the site config\n", revision)
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
-		if r := s.Reports[name]; r.Revision != revision || r.Phase != settings.Running {
+		if r := s.Reports[name]; r.Revision != revision || r.Phase != siteconfig.Running {
 			fmt.Fprintf(b, "# %s %s\n", printable(name), describeReport(r))
 		}
 	}
@@ -131,10 +131,10 @@ func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 	}
 }
 
-func describeReport(r settings.Report) string {
-	text := map[settings.Phase]string{
-		settings.Ready: "can use revision %d", settings.Starting: "starts with revision %d",
-		settings.Running: "runs revision %d", settings.Refused: "does not use revision %d",
+func describeReport(r siteconfig.Report) string {
+	text := map[siteconfig.Phase]string{
+		siteconfig.Ready: "can use revision %d", siteconfig.Starting: "starts with revision %d",
+		siteconfig.Running: "runs revision %d", siteconfig.Refused: "does not use revision %d",
 	}[r.Phase]
 	if r.Revision == 0 {
 		return "runs without settings of the site"
@@ -147,7 +147,7 @@ func describeReport(r settings.Report) string {
 }
 
 // describeOutcome returns the state of a change through the centre.
-func describeOutcome(o settings.Outcome) string {
+func describeOutcome(o siteconfig.Outcome) string {
 	text := fmt.Sprintf("revision %d is %s", o.Revision, printable(o.State))
 	if o.Reason != "" {
 		text += ": " + printable(human.OneLine(o.Reason))

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 
@@ -35,12 +35,12 @@ func newDevices() *cobra.Command {
 		Short: "find a device: is it connected, where, is it refused?",
 		Long:  devicesHelp,
 		Args:  arguments(0, 1, "one FILTER at most"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
+	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		list, err := client.Devices(c.Context(), strings.Join(args, ""))
 		if err != nil {
 			return err
 		}
-		return printResult(c, list, func(b *strings.Builder, _ colors, list *status.DeviceList) { showDevices(b, list, wide) })
+		return printResult(c, list, func(b *strings.Builder, _ colors, list *api.DeviceList) { showDevices(b, list, wide) })
 	})
 	wideFlag(c, &wide)
 	c.AddCommand(newDevicesForget())
@@ -50,7 +50,7 @@ func newDevices() *cobra.Command {
 // Characters of a client id, and of a gateway's name, in a table of 80 columns.
 const clientMax, gatewayMax = 15, 11
 
-func showDevices(b *strings.Builder, list *status.DeviceList, wide bool) {
+func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 	t := table{left: []int{1, 2, 3, 7}, wide: wide}
 	head := []string{"CLIENT", "STATE", "GATEWAY", "ADDRESS", "SEEN", "PER MIN", "QoS"}
 	if wide {
@@ -108,7 +108,7 @@ func qosText(levels []int) string {
 }
 
 // refusal describes why a device or its messages are refused, or returns "".
-func refusal(d *status.Device) string {
+func refusal(d *api.Device) string {
 	if d.Refused == "" {
 		return ""
 	}
@@ -131,8 +131,8 @@ func newDevicesForget() *cobra.Command {
 		Short: "end the session of a client id, and free the id",
 		Long:  devicesForgetHelp,
 		Args:  arguments(1, 1, "one client ID"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
-		if err := status.ForgetDevice.Send(c.Context(), client, status.DeviceOrder{Client: args[0]}); err != nil {
+	}, func(c *cobra.Command, client *api.Client, args []string) error {
+		if err := api.ForgetDevice.Send(c.Context(), client, api.DeviceOrder{Client: args[0]}); err != nil {
 			return err
 		}
 		return printf(c, "%s is forgotten\n", printable(args[0]))

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 const dismissHelp = `Dismiss ends the warnings about records that were lost, may have been lost or
@@ -25,8 +25,8 @@ func newDismiss() *cobra.Command {
 		Short: "end the warnings about lost or duplicated records",
 		Long:  dismissHelp,
 		Args:  arguments(0, 0, "no arguments"),
-	}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		r, err := status.Dismiss.Send(c.Context(), client, status.DismissRequest{DryRun: true})
+	}, func(c *cobra.Command, client *api.Client, _ []string) error {
+		r, err := api.Dismiss.Send(c.Context(), client, api.DismissRequest{DryRun: true})
 		if err != nil {
 			return err
 		}
@@ -40,7 +40,7 @@ func newDismiss() *cobra.Command {
 		if err := confirm(c, "dismiss"); err != nil {
 			return err
 		}
-		if r, err = status.Dismiss.Send(c.Context(), client, status.DismissRequest{}); err != nil {
+		if r, err = api.Dismiss.Send(c.Context(), client, api.DismissRequest{}); err != nil {
 			return err
 		}
 		writeLine(c.OutOrStdout(), "dismissed")

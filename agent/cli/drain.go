@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/gossip/base/human"
@@ -65,7 +65,7 @@ func newDrain() *cobra.Command {
 	return c
 }
 
-func (v *drainView) run(c *cobra.Command, client *status.Client, _ []string) error {
+func (v *drainView) run(c *cobra.Command, client *api.Client, _ []string) error {
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
 	out := c.OutOrStdout()
@@ -79,7 +79,7 @@ func (v *drainView) run(c *cobra.Command, client *status.Client, _ []string) err
 			return err
 		}
 		if d.Uplink.State == "none" && d.Site == nil {
-			return status.ErrNoUplink
+			return api.ErrNoUplink
 		}
 		if err := v.show(out, d, screen); err != nil {
 			return err
@@ -105,7 +105,7 @@ func (v *drainView) interrupted() error {
 	return nil
 }
 
-func (v *drainView) show(w io.Writer, d *status.Document, screen bool) error {
+func (v *drainView) show(w io.Writer, d *api.Document, screen bool) error {
 	var b strings.Builder
 	switch {
 	case v.json:
@@ -149,7 +149,7 @@ type drainPartition struct {
 	Flows         []drain.FlowStatus `json:"flows,omitempty"`
 }
 
-func newDrainJSON(d *status.Document) *drainJSON {
+func newDrainJSON(d *api.Document) *drainJSON {
 	left := localBacklog(d)
 	out := &drainJSON{Time: time.Now().UTC().Truncate(time.Millisecond), Gateway: d.Gateway.Name, Uplink: d.Uplink, Left: left.Records, LeftBytes: left.Bytes,
 		Rate: d.Uplink.RecordsPerSecond, ByteRate: d.Uplink.BytesPerSecond, SecondsLeft: localSecondsLeft(d)}
@@ -162,7 +162,7 @@ func newDrainJSON(d *status.Document) *drainJSON {
 }
 
 // localBacklog returns the backlog of the partitions that this gateway drains.
-func localBacklog(d *status.Document) (sum status.Backlog) {
+func localBacklog(d *api.Document) (sum api.Backlog) {
 	for _, p := range drainedPartitions(d) {
 		if p.isDrainedHere {
 			sum.Add(p.Backlog)
@@ -173,23 +173,23 @@ func localBacklog(d *status.Document) (sum status.Backlog) {
 
 // localSecondsLeft returns the seconds until this gateway has drained its backlog, or nil if that is unknown: the rate
 // is a mean, which stays above zero for a while after a drain has stopped.
-func localSecondsLeft(d *status.Document) *float64 {
+func localSecondsLeft(d *api.Document) *float64 {
 	for _, p := range drainedPartitions(d) {
 		wontFinish := d.IsHalted(&p.Partition) || p.Behind != nil
 		if p.isDrainedHere && p.Backlog.Records > 0 && wontFinish {
 			return nil
 		}
 	}
-	return status.TimeLeft(localBacklog(d).Records, d.Uplink.RecordsPerSecond)
+	return api.TimeLeft(localBacklog(d).Records, d.Uplink.RecordsPerSecond)
 }
 
 // checkOtherDrainers returns an error that names the partitions that other gateways drain, or nil
 // without any. This gateway does not know their backlog.
-func checkOtherDrainers(d *status.Document) error {
+func checkOtherDrainers(d *api.Document) error {
 	var others []string
 	for _, p := range drainedPartitions(d) {
 		if !p.isDrainedHere {
-			others = append(others, status.DrainedAt{Partition: p.name(), Gateway: p.Drainer}.String())
+			others = append(others, api.DrainedAt{Partition: p.name(), Gateway: p.Drainer}.String())
 		}
 	}
 	if len(others) == 0 {
@@ -199,7 +199,7 @@ func checkOtherDrainers(d *status.Document) error {
 }
 
 // showDrain prints the drain for people, in wide output also offsets and targets.
-func showDrain(b *strings.Builder, p colors, d *status.Document, wide bool) {
+func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 	var t pairs
 	t.add("uplink", uplinkLine(&d.Uplink))
 	if mode := modeLine(&d.Uplink); mode != "" {
@@ -232,7 +232,7 @@ func showDrain(b *strings.Builder, p colors, d *status.Document, wide bool) {
 }
 
 // quarantineLine returns the number of quarantined records, and the progress of their retries.
-func quarantineLine(a *status.Quarantine) string {
+func quarantineLine(a *api.Quarantine) string {
 	line := human.Plural(a.Records, "record") + " quarantined"
 	if len(a.Retries) == 0 {
 		return line + "; `cistern status` shows the reason, `cistern drain retry` sends them again"
@@ -250,7 +250,7 @@ func quarantineLine(a *status.Quarantine) string {
 
 // drainState returns the state of a partition's drain. If another gateway drains it, that is the
 // gateway's name, unless the drain is paused.
-func drainState(d *status.Document, p *partitionJSON) string {
+func drainState(d *api.Document, p *partitionJSON) string {
 	switch {
 	case d.Site == nil || p.isDrainedHere || p.Paused:
 		return p.state
@@ -261,7 +261,7 @@ func drainState(d *status.Document, p *partitionJSON) string {
 }
 
 // drainBacklogLine returns the backlog of this gateway, the rate of its drain, and the time left.
-func drainBacklogLine(d *status.Document) string {
+func drainBacklogLine(d *api.Document) string {
 	left, u := localBacklog(d), &d.Uplink
 	if left.Records == 0 {
 		return "none"
@@ -278,7 +278,7 @@ func drainBacklogLine(d *status.Document) string {
 
 // drainNote returns the note below the table about a partition: its flows, the numbers of records
 // that did not go the usual way, and the reason of its state.
-func drainNote(_ *status.Document, r *partitionJSON) string {
+func drainNote(_ *api.Document, r *partitionJSON) string {
 	if !r.isDrainedHere {
 		return ""
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 
@@ -38,12 +38,12 @@ func pauseCommand(name, help string, on bool) *cobra.Command {
 		Short: name + " the drain of all partitions, of a stream, or of one",
 		Long:  help,
 		Args:  arguments(0, 1, "one STREAM or STREAM/PARTITION at most"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
+	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		stream, partition, err := parseSelection(args)
 		if err != nil {
 			return err
 		}
-		a, err := status.PauseDrain.Send(c.Context(), client, status.PauseOrder{Stream: stream, Partition: partition, On: on})
+		a, err := api.PauseDrain.Send(c.Context(), client, api.PauseOrder{Stream: stream, Partition: partition, On: on})
 		if err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ const orderAgain = "when they are in touch again, repeat the command"
 
 // checkFailed returns an error that names the partitions that could not be paused or resumed, or nil
 // without any.
-func checkFailed(failed []status.DrainedAt, command string) error {
+func checkFailed(failed []api.DrainedAt, command string) error {
 	if len(failed) == 0 {
 		return nil
 	}

@@ -13,8 +13,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 
@@ -45,7 +45,7 @@ type replayFlags struct {
 	since, until string
 	streams      []string
 	json         bool
-	request      status.ReplayRequest
+	request      api.ReplayRequest
 }
 
 func newDrainReplay() *cobra.Command {
@@ -118,12 +118,12 @@ func parseTime(s string, now time.Time) (t time.Time, ok bool) {
 
 // replayResult is the output of --json.
 type replayResult struct {
-	status.ReplayProgress
+	api.ReplayProgress
 	Complete bool   `json:"complete"`
 	Error    string `json:"error,omitempty"` // why the replay ended early
 }
 
-func (f *replayFlags) run(c *cobra.Command, client *status.Client, _ []string) error {
+func (f *replayFlags) run(c *cobra.Command, client *api.Client, _ []string) error {
 	meter := replayMeter{out: c.ErrOrStderr(), terminal: onTerminal(c.ErrOrStderr())}
 	ctx := c.Context()
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
@@ -132,7 +132,7 @@ func (f *replayFlags) run(c *cobra.Command, client *status.Client, _ []string) e
 		defer stop()
 	}
 	var result replayResult
-	err := client.Replay(ctx, f.request, func(p status.ReplayProgress) {
+	err := client.Replay(ctx, f.request, func(p api.ReplayProgress) {
 		result.ReplayProgress = p
 		meter.show(&p, time.Now())
 	})
@@ -203,7 +203,7 @@ const (
 	meterLineInterval = 10 * time.Second
 )
 
-func (m *replayMeter) show(p *status.ReplayProgress, now time.Time) {
+func (m *replayMeter) show(p *api.ReplayProgress, now time.Time) {
 	if p.Waiting != m.waiting && p.Waiting != "" {
 		m.clear()
 		writeLine(m.out, "waiting: %s", printable(p.Waiting))
@@ -222,7 +222,7 @@ func (m *replayMeter) show(p *status.ReplayProgress, now time.Time) {
 	}
 }
 
-func (m *replayMeter) describe(p *status.ReplayProgress, now time.Time) (text string, percent int) {
+func (m *replayMeter) describe(p *api.ReplayProgress, now time.Time) (text string, percent int) {
 	if p.Searching {
 		return fmt.Sprintf("searching: %s so far", human.Plural(p.Records, "record")), 0
 	}

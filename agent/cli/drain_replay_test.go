@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain/replay"
 	"cistern/gossip/base/await"
 )
@@ -55,9 +55,9 @@ func TestReplayResult(t *testing.T) {
 		"rejected":    {replay.Progress{Records: 5, Sent: 4, Problems: []string{"too large"}}, nil, false, "failed: too large"},
 		"ended early": {replay.Progress{Records: 5, Sent: 4}, errors.New("stopping"), false, "replayed 4 of 5 records"},
 	} {
-		server := &status.Server{Socket: filepath.Join(t.TempDir(), "s")}
-		server.Replay = func(_ context.Context, _ status.ReplayRequest, report func(status.ReplayProgress)) error {
-			report(status.ReplayProgress{ID: "id", Progress: c.progress})
+		server := &api.Server{Socket: filepath.Join(t.TempDir(), "s")}
+		server.Replay = func(_ context.Context, _ api.ReplayRequest, report func(api.ReplayProgress)) error {
+			report(api.ReplayProgress{ID: "id", Progress: c.progress})
 			return c.err
 		}
 		await.NoError(t, server.Listen())
@@ -68,7 +68,7 @@ func TestReplayResult(t *testing.T) {
 			command.SetContext(t.Context())
 			command.SetOut(&out)
 			await.NoError(t, command.Flags().Set("json", flag))
-			err := new(replayFlags).run(command, status.NewClient(server.Socket), nil)
+			err := new(replayFlags).run(command, api.NewClient(server.Socket), nil)
 			if (err == nil) != c.complete || !strings.Contains(out.String(), want) {
 				t.Errorf("%s: got %q and error %v; want %q, and success: %v", name, out.String(), err, want, c.complete)
 			}
@@ -93,7 +93,7 @@ func TestReplayMeter(t *testing.T) {
 		var out strings.Builder
 		m := replayMeter{out: &out, terminal: terminal}
 		for i, p := range reports {
-			m.show(&status.ReplayProgress{Progress: p}, time.Unix(int64(5*i), 0))
+			m.show(&api.ReplayProgress{Progress: p}, time.Unix(int64(5*i), 0))
 		}
 		if got := strings.ReplaceAll(out.String(), "\x1b[K", ""); got != want {
 			t.Errorf("terminal %v:\ngot  %q\nwant %q", terminal, got, want)
@@ -110,8 +110,8 @@ func TestReplayAfterHangup(t *testing.T) {
 	if runtime.GOOS == "windows" || signal.Ignored(syscall.SIGHUP) {
 		t.Skip("needs SIGHUP")
 	}
-	server := &status.Server{Socket: filepath.Join(t.TempDir(), "s")}
-	server.Replay = func(ctx context.Context, _ status.ReplayRequest, _ func(status.ReplayProgress)) error {
+	server := &api.Server{Socket: filepath.Join(t.TempDir(), "s")}
+	server.Replay = func(ctx context.Context, _ api.ReplayRequest, _ func(api.ReplayProgress)) error {
 		self, _ := os.FindProcess(os.Getpid())
 		if err := self.Signal(syscall.SIGHUP); err != nil {
 			return err
@@ -123,7 +123,7 @@ func TestReplayAfterHangup(t *testing.T) {
 	go server.Run(t.Context())
 	command := newDrainReplay()
 	command.SetContext(t.Context())
-	if err := new(replayFlags).run(command, status.NewClient(server.Socket), nil); err == nil || err.Error() != "interrupted" {
+	if err := new(replayFlags).run(command, api.NewClient(server.Socket), nil); err == nil || err.Error() != "interrupted" {
 		t.Errorf("got error %v, want interrupted", err)
 	}
 }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 
@@ -33,12 +33,12 @@ func newDrainRetry() *cobra.Command {
 		Short: "send records again that the centre refused",
 		Long:  drainRetryHelp,
 		Args:  arguments(0, 1, "one STREAM or STREAM/PARTITION at most"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
+	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		stream, partition, err := parseSelection(args)
 		if err != nil {
 			return err
 		}
-		a, err := status.RetryDrain.Send(c.Context(), client, status.RetryOrder{Stream: stream, Partition: partition})
+		a, err := api.RetryDrain.Send(c.Context(), client, api.RetryOrder{Stream: stream, Partition: partition})
 		if err != nil {
 			return err
 		}

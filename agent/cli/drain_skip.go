@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -29,13 +29,13 @@ Skip also deletes all records in this gateway's quarantine:
 
 func newDrainSkip() *cobra.Command {
 	var to string
-	o := status.SkipOrder{}
+	o := api.SkipOrder{}
 	c := gatewayCommand(&cobra.Command{
 		Use:   "skip STREAM/PARTITION --to OFFSET|end",
 		Short: "give up waiting records",
 		Long:  drainSkipHelp,
 		Args:  arguments(1, 1, "one STREAM/PARTITION"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
+	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		if strings.TrimSuffix(args[0], "/0") == metadata.QuarantineStream {
 			if to != "end" {
 				return usageError("add --to end", "quarantined records can only be deleted all at once")
@@ -59,7 +59,7 @@ func newDrainSkip() *cobra.Command {
 
 func parseSkipTo(s string) (int64, error) {
 	if s == "end" {
-		return status.SkipToEnd, nil
+		return api.SkipToEnd, nil
 	}
 	n, err := parseOffset(s)
 	if err != nil {
@@ -69,10 +69,10 @@ func parseSkipTo(s string) (int64, error) {
 }
 
 // skip shows the records that would be given up, asks for confirmation, and skips exactly these.
-func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o status.SkipOrder) error {
+func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.SkipOrder) error {
 	preview := o
 	preview.Try = true
-	a, err := status.SkipDrain.Send(c.Context(), client, preview)
+	a, err := api.SkipDrain.Send(c.Context(), client, preview)
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o st
 		return err
 	}
 	o.To = a.Next // not more than was shown
-	done, err := status.SkipDrain.Send(c.Context(), client, o)
+	done, err := api.SkipDrain.Send(c.Context(), client, o)
 	if err != nil {
 		return err
 	}
@@ -92,9 +92,9 @@ func skip(c *cobra.Command, client *status.Client, id metadata.PartitionID, o st
 }
 
 // skipQuarantined is skip for the quarantine.
-func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder) error {
+func skipQuarantined(c *cobra.Command, client *api.Client, o api.SkipOrder) error {
 	o.Stream, o.Try = metadata.QuarantineStream, true
-	a, err := status.SkipDrain.Send(c.Context(), client, o)
+	a, err := api.SkipDrain.Send(c.Context(), client, o)
 	if err != nil {
 		return err
 	}
@@ -104,7 +104,7 @@ func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder
 			return err
 		}
 		o.To, o.Try = a.Next, false // not more than was shown
-		if a, err = status.SkipDrain.Send(c.Context(), client, o); err != nil {
+		if a, err = api.SkipDrain.Send(c.Context(), client, o); err != nil {
 			return err
 		}
 	}
@@ -112,7 +112,7 @@ func skipQuarantined(c *cobra.Command, client *status.Client, o status.SkipOrder
 }
 
 // describeRange describes a range of records: their number, offsets and times.
-func describeRange(a *status.SkipAnswer) string {
+func describeRange(a *api.SkipAnswer) string {
 	s := fmt.Sprintf("%s, offsets %d to %d", human.Plural(a.Records, "record"), a.First, a.Next-1)
 	if !a.FirstTime.IsZero() {
 		s += ", from " + formatTime(a.FirstTime)

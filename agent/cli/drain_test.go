@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/gossip/base/await"
@@ -19,12 +19,12 @@ import (
 
 // draining returns the status of a gateway that drains one of two partitions. Gateway b leads the
 // other, and gateway c drains it.
-func draining() *status.Document {
+func draining() *api.Document {
 	here := drain.PartitionStatus{State: drain.StateDraining, Throughput: drain.Throughput{RecordsPerSecond: 100, BytesPerSecond: 10_000}}
-	d := &status.Document{Site: &status.Site{}, Uplink: drain.Uplink{State: drain.UplinkUp, Throughput: here.Throughput},
-		Streams: []status.Stream{{Name: "mqtt", Partitions: []status.Partition{
-			{PartitionStatus: here, Replication: status.Replication{Role: status.RoleLeader, Leader: "a"}, Backlog: status.Backlog{Records: 9900, Bytes: 990_000, OldestSeconds: 90}},
-			{Partition: 1, PartitionStatus: drain.PartitionStatus{Cursor: -1}, Replication: status.Replication{Role: status.RoleFollower, Leader: "b", Drainer: "c"}, Backlog: status.Backlog{Records: 7}},
+	d := &api.Document{Site: &api.Site{}, Uplink: drain.Uplink{State: drain.UplinkUp, Throughput: here.Throughput},
+		Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{
+			{PartitionStatus: here, Replication: api.Replication{Role: api.RoleLeader, Leader: "a"}, Backlog: api.Backlog{Records: 9900, Bytes: 990_000, OldestSeconds: 90}},
+			{Partition: 1, PartitionStatus: drain.PartitionStatus{Cursor: -1}, Replication: api.Replication{Role: api.RoleFollower, Leader: "b", Drainer: "c"}, Backlog: api.Backlog{Records: 7}},
 		}}}}
 	d.Complete()
 	return d

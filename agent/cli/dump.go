@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/admin/tail"
-	owner "cistern/agent/host/privdrop"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -88,7 +88,7 @@ func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, er
 	dir := ""
 	if len(args) > 0 {
 		dir = args[0]
-		if err := owner.Find(dir).EnterDir(dir); err != nil {
+		if err := privdrop.Find(dir).EnterDir(dir); err != nil {
 			return nil, "", err
 		}
 	} else {
@@ -146,9 +146,9 @@ func enterOwnerOf(file string) error {
 	}
 	dir := filepath.Dir(file)
 	if filepath.Base(dir) == "segments" {
-		return owner.Find(filepath.Dir(dir)).EnterDir(filepath.Dir(dir))
+		return privdrop.Find(filepath.Dir(dir)).EnterDir(filepath.Dir(dir))
 	}
-	return owner.FindService(file).EnterDir(dir)
+	return privdrop.FindService(file).EnterDir(dir)
 }
 
 // printSegments lists the segments and packed files of a store.
@@ -232,16 +232,16 @@ type commitJSON struct {
 }
 
 type frameJSON struct {
-	Type        string              `json:"type"`
-	Position    int64               `json:"position"`
-	Bytes       int                 `json:"bytes"`
-	Partition   string              `json:"partition,omitempty"`
-	FirstOffset *int64              `json:"first_offset,omitempty"`
-	LastOffset  *int64              `json:"last_offset,omitempty"`
-	LeaderEpoch *int32              `json:"leader_epoch,omitempty"`
-	Codec       string              `json:"codec,omitempty"`
-	Records     []status.TailRecord `json:"records,omitempty"`
-	Problem     string              `json:"problem,omitempty"`
+	Type        string           `json:"type"`
+	Position    int64            `json:"position"`
+	Bytes       int              `json:"bytes"`
+	Partition   string           `json:"partition,omitempty"`
+	FirstOffset *int64           `json:"first_offset,omitempty"`
+	LastOffset  *int64           `json:"last_offset,omitempty"`
+	LeaderEpoch *int32           `json:"leader_epoch,omitempty"`
+	Codec       string           `json:"codec,omitempty"`
+	Records     []api.TailRecord `json:"records,omitempty"`
+	Problem     string           `json:"problem,omitempty"`
 }
 
 // printCommits prints the commits of a segment. Damage is printed at its place, and returned as an
@@ -281,7 +281,7 @@ func (d *dumper) printCommit(c *commitJSON) error {
 	return nil
 }
 
-func (d *dumper) printRecords(records []status.TailRecord) error {
+func (d *dumper) printRecords(records []api.TailRecord) error {
 	for i := range records {
 		fmt.Fprintf(d.out, "    %d  ", records[i].Offset)
 		if err := showRecord(d.out, d.colors, &records[i]); err != nil {

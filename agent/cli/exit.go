@@ -8,9 +8,9 @@ import (
 	"io/fs"
 	"os"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore"
 )
@@ -84,30 +84,30 @@ func classify(err error) *exitError {
 		return &exitError{err, "`cistern config --all` prints every key with its meaning, its default and the allowed values", exitUsage}
 	case errors.As(err, &obstacle):
 		return &exitError{err, obstacle.Cure, exitFailed}
-	case errors.Is(err, status.ErrNotRunning):
+	case errors.Is(err, api.ErrNotRunning):
 		hint := "start one with `cistern run`, or name a running one with --data or --config"
 		if _, err := os.Stat(packagedConfig); err == nil {
 			hint = "`sudo systemctl start cistern` starts the installed gateway, `journalctl -u cistern` shows why it ended; name another gateway with --data or --config"
 		}
 		return &exitError{err, hint + "\nhint: " + remoteHint, exitNotRunning}
-	case errors.Is(err, status.ErrUnreachable):
+	case errors.Is(err, api.ErrUnreachable):
 		return &exitError{err, "check that this gateway is on, its address, and whether a firewall lets you reach the port; " +
 			"`cistern site` at another gateway shows whether it is alive", exitNotRunning}
 	case errors.Is(err, sitekey.ErrKeysDiffer):
 		return &exitError{err, "the file in --key-file has no key of this site, or an old one: copy it from a gateway that runs", exitFailed}
-	case errors.Is(err, status.ErrNoUplink):
+	case errors.Is(err, api.ErrNoUplink):
 		return &exitError{err, "configure one in [uplink], or carry the records by hand with `cistern export`", exitFailed}
-	case errors.Is(err, port.ErrUnknownProtocol):
+	case errors.Is(err, transport.ErrUnknownProtocol):
 		return &exitError{err, "that gateway is still starting, or its version has no remote commands", exitFailed}
 	case errors.As(err, new(tls.RecordHeaderError)):
 		return &exitError{err, "this is not the site port of a gateway; use the port of listen in [site] of its configuration", exitFailed}
-	case errors.Is(err, status.ErrHungUp):
+	case errors.Is(err, api.ErrHungUp):
 		return &exitError{err, "try again in a moment; --gateway needs the port of listen in [site]", exitFailed}
 	case errors.Is(err, config.ErrNoFile):
 		return &exitError{err, "`cistern config > FILE` writes a new one", exitFailed}
 	case errors.Is(err, fs.ErrPermission):
 		return &exitError{err, permissionHint(err), exitFailed}
-	case errors.Is(err, status.ErrNoSite):
+	case errors.Is(err, api.ErrNoSite):
 		return &exitError{err, "`cistern site init` creates a site", exitFailed}
 	}
 	return &exitError{err: err, code: exitFailed}

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent"
-	owner "cistern/agent/host/privdrop"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/host/privdrop"
 	"cistern/bridge/export"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
@@ -61,7 +61,7 @@ func newExport() *cobra.Command {
 			if err := f.check(); err != nil {
 				return err
 			}
-			outUser := owner.FindService(f.out)
+			outUser := privdrop.FindService(f.out)
 			source, done, err := f.source(c)
 			if err != nil {
 				return err
@@ -121,7 +121,7 @@ func (f *exportFlags) source(c *cobra.Command) (export.Source, func() error, err
 	if err == nil {
 		_, err = running.Status(c.Context())
 	}
-	if !errors.Is(err, status.ErrNotRunning) {
+	if !errors.Is(err, api.ErrNotRunning) {
 		return running, func() error { return nil }, err
 	}
 	config, err := f.gateway.loadStopped()
@@ -177,7 +177,7 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source, disk vfs.FS) err
 
 // listOtherDrainers names the backlogs that a move has left out, because other gateways drain them.
 func (f *exportFlags) listOtherDrainers(c *cobra.Command, from export.Source) error {
-	running, ok := from.(*status.Client)
+	running, ok := from.(*api.Client)
 	if !ok {
 		return nil
 	}
@@ -192,7 +192,7 @@ func (f *exportFlags) listOtherDrainers(c *cobra.Command, from export.Source) er
 }
 
 // otherDrainers describes the partitions that other gateways drain, and that may have a backlog. stream is "" for all streams.
-func otherDrainers(d *status.Document, stream string) (lines []string) {
+func otherDrainers(d *api.Document, stream string) (lines []string) {
 	for s, p := range d.Partitions() {
 		isSelected := slices.Contains([]string{"", s.Name, s.Origin}, stream)
 		isElsewhere := p.Drainer != "" && p.Drainer != d.Gateway.Name

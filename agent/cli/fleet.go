@@ -19,11 +19,11 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	login "cistern/agent/admin/basicauth"
-	page "cistern/agent/admin/webui"
+	"cistern/agent/admin/basicauth"
+	"cistern/agent/admin/webui"
 	"cistern/agent/config"
 	"cistern/agent/fleet"
-	centre "cistern/agent/uplink"
+	"cistern/agent/uplink"
 	"cistern/bridge/kafka"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/human"
@@ -70,9 +70,9 @@ type fleetCommand struct {
 	topic, site       string
 	json, wide, watch bool
 
-	serve string      // address of the web page
-	hosts []string    // further names of serve
-	login login.Files // for the web page
+	serve string          // address of the web page
+	hosts []string        // further names of serve
+	login basicauth.Files // for the web page
 }
 
 func newFleet() *cobra.Command {
@@ -147,7 +147,7 @@ func (f *fleetCommand) client() (kafka.Config, error) {
 	if err != nil {
 		return kafka.Config{}, err
 	}
-	client, err := centre.KafkaClient(&c.Uplink, "fleet")
+	client, err := uplink.KafkaClient(&c.Uplink, "fleet")
 	if err != nil {
 		return client, usageError("", "%w", err)
 	}
@@ -257,11 +257,11 @@ func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
 		return err
 	}
 	defer l.Close()
-	server := http.Server{Handler: withMetrics(r, page.Handler(r)), ReadHeaderTimeout: headerTimeout}
+	server := http.Server{Handler: withMetrics(r, webui.Handler(r)), ReadHeaderTimeout: headerTimeout}
 	url := "http://" + l.Addr().String()
 	switch isLocal := l.Addr().(*net.TCPAddr).IP.IsLoopback(); {
-	case f.login != login.Files{}:
-		guard, err := login.Open(f.login)
+	case f.login != basicauth.Files{}:
+		guard, err := basicauth.Open(f.login)
 		if err != nil {
 			return usageError("the page needs --cert-file, --cert-key and --users-file", "%w", err)
 		}

@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/await"
@@ -35,13 +35,13 @@ func startFleet(t *testing.T) (address string) {
 	if _, err := kadm.NewClient(client).CreateTopic(await.Context(t), 1, 1, nil, metadata.StatusStream); err != nil {
 		t.Fatal(err)
 	}
-	for _, r := range []status.Report{
-		{Site: "plant-7", Gateway: "gateway-1", Backlog: status.Backlog{Records: 1204, OldestSeconds: 3}, Rates: status.Rates{Received: 102, Drained: 200}},
-		{Site: "plant-7", Gateway: "gateway-2", Backlog: status.Backlog{OldestSeconds: -1},
-			Warnings: []status.ActiveWarning{{Warning: status.CardWorn.Warning(), Detail: "95 percent"}}},
-		{Site: "pumphouse", Gateway: "gateway-1", Backlog: status.Backlog{OldestSeconds: -1}, Forecast: status.Forecast{State: status.ForecastSteady, Seconds: 425 * 24 * 3600}},
+	for _, r := range []api.Report{
+		{Site: "plant-7", Gateway: "gateway-1", Backlog: api.Backlog{Records: 1204, OldestSeconds: 3}, Rates: api.Rates{Received: 102, Drained: 200}},
+		{Site: "plant-7", Gateway: "gateway-2", Backlog: api.Backlog{OldestSeconds: -1},
+			Warnings: []api.ActiveWarning{{Warning: api.CardWorn.Warning(), Detail: "95 percent"}}},
+		{Site: "pumphouse", Gateway: "gateway-1", Backlog: api.Backlog{OldestSeconds: -1}, Forecast: api.Forecast{State: api.ForecastSteady, Seconds: 425 * 24 * 3600}},
 	} {
-		r.Version, r.NextSeconds, r.Uplink, r.Software = status.ReportVersion, 60, "up", "v1.4.0"
+		r.Version, r.NextSeconds, r.Uplink, r.Software = api.ReportVersion, 60, "up", "v1.4.0"
 		value, err := json.Marshal(r)
 		await.NoError(t, err)
 		await.NoError(t, client.ProduceSync(await.Context(t), kgo.KeyStringRecord(r.Key(), string(value))).FirstErr())
@@ -177,7 +177,7 @@ func TestFleetPage(t *testing.T) {
 
 // TestDeadGatewayInTable checks that the table leaves out the rates and devices that a dead gateway had.
 func TestDeadGatewayInTable(t *testing.T) {
-	r := &status.Report{Uplink: "up", Devices: 77, Rates: status.Rates{Received: 55, Drained: 66}, Backlog: status.Backlog{Records: 9, OldestSeconds: 3}}
+	r := &api.Report{Uplink: "up", Devices: 77, Rates: api.Rates{Received: 55, Drained: 66}, Backlog: api.Backlog{Records: 9, OldestSeconds: 3}}
 	v := fleet.NewView(time.Now(), "", []fleet.Gateway{{Site: "a", Name: "g", State: fleet.Dead, Report: r}})
 	var b strings.Builder
 	showGateways(&b, &v, true)

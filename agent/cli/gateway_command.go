@@ -5,12 +5,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 // gatewayCommand returns c as a command that needs a running gateway. It adds the flags that name the
 // gateway, and run gets a client for it.
-func gatewayCommand(c *cobra.Command, run func(c *cobra.Command, client *status.Client, args []string) error) *cobra.Command {
+func gatewayCommand(c *cobra.Command, run func(c *cobra.Command, client *api.Client, args []string) error) *cobra.Command {
 	var gateway gatewayFlags
 	gateway.addClientFlags(c)
 	c.RunE = func(c *cobra.Command, args []string) error {
@@ -24,20 +24,20 @@ func gatewayCommand(c *cobra.Command, run func(c *cobra.Command, client *status.
 }
 
 // readCommand is gatewayCommand for a command that can also show another gateway of the site.
-func readCommand(c *cobra.Command, run func(c *cobra.Command, client *status.Client, args []string) error) *cobra.Command {
+func readCommand(c *cobra.Command, run func(c *cobra.Command, client *api.Client, args []string) error) *cobra.Command {
 	var of string
 	takeString(c, "of", &of)
-	return gatewayCommand(c, func(c *cobra.Command, client *status.Client, args []string) error {
+	return gatewayCommand(c, func(c *cobra.Command, client *api.Client, args []string) error {
 		return run(c, client.Of(of), args)
 	})
 }
 
 // statusCommand returns c as a command that prints a part of the gateway's status. The function choose
 // returns the part. It is printed by show, or as JSON.
-func statusCommand[T any](c *cobra.Command, choose func(*status.Document, []string) (T, error), show func(b *strings.Builder, p colors, d *status.Document, part T, wide bool)) *cobra.Command {
+func statusCommand[T any](c *cobra.Command, choose func(*api.Document, []string) (T, error), show func(b *strings.Builder, p colors, d *api.Document, part T, wide bool)) *cobra.Command {
 	var wide bool
 	wideFlag(c, &wide)
-	return readCommand(withJSON(c), func(c *cobra.Command, client *status.Client, args []string) error {
+	return readCommand(withJSON(c), func(c *cobra.Command, client *api.Client, args []string) error {
 		d, err := client.Status(c.Context())
 		if err != nil {
 			return err

@@ -11,12 +11,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/agent/install/service"
-	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -49,7 +49,7 @@ func (f *gatewayFlags) load() (config.Config, error) {
 }
 
 // serviceAs returns the package's service if it runs as a user, or else nil. u may be nil.
-func serviceAs(u *owner.User) *service.Service {
+func serviceAs(u *privdrop.User) *service.Service {
 	if u == nil {
 		return nil
 	}
@@ -64,17 +64,17 @@ type dataError struct{ error }
 
 // gatewayUser returns the user as whom root uses a gateway's files, or nil. file has the configuration c; data is the flag --data.
 // A user who can change the configuration goes first, since that user chooses the data directory.
-func gatewayUser(file, data string, c *config.Config) *owner.User {
+func gatewayUser(file, data string, c *config.Config) *privdrop.User {
 	if s := serviceOf(file); s != nil && data == "" {
 		return s.Owner()
 	}
 	if file != "" {
-		if u := owner.FindService(file); u != nil {
+		if u := privdrop.FindService(file); u != nil {
 			return u
 		}
 	}
 	if dir := cmp.Or(data, c.Gateway.Data); dir != "" {
-		return owner.Find(dir)
+		return privdrop.Find(dir)
 	}
 	return nil
 }
@@ -99,7 +99,7 @@ func (f *gatewayFlags) read() (config.Config, error) {
 // checkNotPlanted returns an error if root is about to read a configuration that nobody has named, and that the package's service
 // may have written: after `cd /var/lib/cistern`, for example.
 func checkNotPlanted(file string) error {
-	if serviceAs(owner.FindService(file)) == nil || serviceOf(file) != nil {
+	if serviceAs(privdrop.FindService(file)) == nil || serviceOf(file) != nil {
 		return nil
 	}
 	return usageError("run the command in another directory", "the service's user can write ./%s, so root does not trust it", file)
@@ -187,7 +187,7 @@ func (f *gatewayFlags) addClientFlags(c *cobra.Command) {
 }
 
 // client returns a client for the running gateway.
-func (f *gatewayFlags) client() (*status.Client, error) {
+func (f *gatewayFlags) client() (*api.Client, error) {
 	if f.data == "" && f.config == "" {
 		f.remote.gateway = cmp.Or(f.remote.gateway, os.Getenv(gatewayEnv))
 	}
@@ -201,11 +201,11 @@ func (f *gatewayFlags) client() (*status.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return status.NewClient(socket), nil
+	return api.NewClient(socket), nil
 }
 
 // remoteClient returns a client for a gateway on another machine.
-func (f *gatewayFlags) remoteClient() (*status.Client, error) {
+func (f *gatewayFlags) remoteClient() (*api.Client, error) {
 	if f.data != "" {
 		return nil, usageError("remove --gateway for a gateway on this machine", "--gateway names another machine, --data this one")
 	}
@@ -217,12 +217,12 @@ func (f *gatewayFlags) remoteClient() (*status.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return status.NewRemoteClient(address, d.Dial), nil
+	return api.NewRemoteClient(address, d.Dial), nil
 }
 
 // dialer returns a dialer for site ports. It has the site's key from --key-file, or else from the
 // configuration, and the operator's key if there is one.
-func (f *gatewayFlags) dialer() (*port.Dialer, error) {
+func (f *gatewayFlags) dialer() (*transport.Dialer, error) {
 	file := f.remote.keyFile
 	if file == "" && f.config != "" {
 		c, err := f.read()

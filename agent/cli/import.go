@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/bridge/export"
 	"cistern/gossip/base/human"
 )
@@ -45,7 +45,7 @@ func newImport() *cobra.Command {
 		Args:  arguments(1, 1, "one DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
 			client, clientErr := gateway.client()
-			if err := owner.FindService(args[0]).EnterDir(args[0]); err != nil { // the import saves its progress there
+			if err := privdrop.FindService(args[0]).EnterDir(args[0]); err != nil { // the import saves its progress there
 				return err
 			}
 			m, err := readExport(args[0], force)

@@ -16,11 +16,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/agent/install/service"
 	"cistern/agent/site"
-	status "cistern/agent/api"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/quorum"
 )
@@ -30,7 +30,7 @@ type localGateway struct {
 	service  *service.Service // nil if the gateway is not the package's
 	file     string           // its cistern.toml, which need not exist
 	before   config.Config    // may be incomplete
-	running  *status.Document // nil if it does not run
+	running  *api.Document    // nil if it does not run
 	name     string           // before the change
 	storedID string           // see storedSiteID
 }
@@ -74,14 +74,14 @@ func findLocalGateway(ctx context.Context, file string) (*localGateway, error) {
 		return nil, err
 	}
 	if socket, err := g.before.SocketPath(); err == nil && g.before.Gateway.Data != "" {
-		g.running, _ = status.NewClient(socket).Status(ctx)
+		g.running, _ = api.NewClient(socket).Status(ctx)
 	}
 	return g, nil
 }
 
 // inData calls f, which uses the data directory of c, with the permissions of the gateway's user.
 func (g *localGateway) inData(c *config.Config, f func() error) error {
-	defer owner.Restore()()
+	defer privdrop.Restore()()
 	if err := gatewayUser(g.file, "", c).EnterDir(c.Gateway.Data); err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func (g *localGateway) install(cmd *cobra.Command, name string, files map[string
 	}
 	user := gatewayUser(g.file, "", &c)
 	if user == nil {
-		user = owner.Find(filepath.Dir(g.file))
+		user = privdrop.Find(filepath.Dir(g.file))
 	}
 	if err := user.MakeDir(c.Gateway.Data); err != nil {
 		return c, err
@@ -187,9 +187,9 @@ func (g *localGateway) printConsequences(out io.Writer, c *config.Config) {
 	}
 }
 
-func hasRecords(d *status.Document) bool {
-	return slices.ContainsFunc(d.Streams, func(s status.Stream) bool {
-		return slices.ContainsFunc(s.Partitions, func(p status.Partition) bool { return p.HighWatermark > 0 })
+func hasRecords(d *api.Document) bool {
+	return slices.ContainsFunc(d.Streams, func(s api.Stream) bool {
+		return slices.ContainsFunc(s.Partitions, func(p api.Partition) bool { return p.HighWatermark > 0 })
 	})
 }
 
@@ -198,7 +198,7 @@ const sitePatience = 5 * time.Second
 
 // restart restarts the service, and returns a client for it. If the gateway does not start, restart undoes the change with
 // this name. Without systemd it prints the command that starts the gateway and the text then, and returns nil, nil.
-func (g *localGateway) restart(c *cobra.Command, conf *config.Config, change, then string) (*status.Client, error) {
+func (g *localGateway) restart(c *cobra.Command, conf *config.Config, change, then string) (*api.Client, error) {
 	out, began := c.OutOrStdout(), time.Now()
 	start, err := "cistern run --config "+g.file, service.ErrNoSystemd
 	if g.service != nil {
@@ -217,7 +217,7 @@ func (g *localGateway) restart(c *cobra.Command, conf *config.Config, change, th
 		return nil, g.undo(c.Context(), conf, change, err)
 	}
 	socket, err := conf.SocketPath()
-	return status.NewClient(socket), err
+	return api.NewClient(socket), err
 }
 
 // undo undoes a change after a failed start, and returns cause with the result. A gateway that has become a member by the change

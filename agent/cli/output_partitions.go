@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
@@ -14,7 +14,7 @@ import (
 // partitionJSON is one partition of `cistern partitions --json`.
 type partitionJSON struct {
 	Stream string `json:"stream"`
-	status.Partition
+	api.Partition
 
 	siteOnly      bool   // never drained
 	origin        string // the stream's name at the gateway's former site; "" for a stream that is in use
@@ -34,7 +34,7 @@ func (p *partitionJSON) title(wide bool) string {
 	return fmt.Sprintf("%s/%d orphaned", p.origin, p.Partition.Partition)
 }
 
-func allPartitions(d *status.Document) []partitionJSON {
+func allPartitions(d *api.Document) []partitionJSON {
 	all := []partitionJSON{}
 	for s, p := range d.Partitions() {
 		all = append(all, partitionJSON{s.Name, *p, s.SiteOnly, s.Origin, p.StateText, d.Site == nil || p.Role != "", d.Drains(p)})
@@ -43,12 +43,12 @@ func allPartitions(d *status.Document) []partitionJSON {
 }
 
 // drainedPartitions returns the partitions whose records go to the centre.
-func drainedPartitions(d *status.Document) []partitionJSON {
+func drainedPartitions(d *api.Document) []partitionJSON {
 	return slices.DeleteFunc(allPartitions(d), func(p partitionJSON) bool { return p.siteOnly })
 }
 
 // devicePartitions returns the partitions with the messages of devices: all but those of tables.
-func devicePartitions(d *status.Document) []partitionJSON {
+func devicePartitions(d *api.Document) []partitionJSON {
 	return slices.DeleteFunc(allPartitions(d), func(p partitionJSON) bool { return metadata.IsTable(p.Stream) })
 }
 
@@ -90,7 +90,7 @@ var (
 
 // showPartitions prints a table of partitions with these columns, and below it the note of each
 // partition.
-func showPartitions(b *strings.Builder, d *status.Document, all []partitionJSON, wide bool, note func(*status.Document, *partitionJSON) string, columns ...string) {
+func showPartitions(b *strings.Builder, d *api.Document, all []partitionJSON, wide bool, note func(*api.Document, *partitionJSON) string, columns ...string) {
 	t := table{wide: wide}
 	t.row(append([]string{"PARTITION"}, columns...)...)
 	for i, name := range columns {
@@ -143,9 +143,9 @@ func lagCell(p *partitionJSON) string {
 }
 
 // unreportedReason returns the reason of a partition's state, or "" if a warning has it already.
-func unreportedReason(d *status.Document, p *partitionJSON) string {
-	hasReason := func(a status.ActiveWarning) bool {
-		return strings.Contains(a.Detail, p.Reason) || a.Code == status.UplinkDown && p.State == drain.StateConnecting
+func unreportedReason(d *api.Document, p *partitionJSON) string {
+	hasReason := func(a api.ActiveWarning) bool {
+		return strings.Contains(a.Detail, p.Reason) || a.Code == api.UplinkDown && p.State == drain.StateConnecting
 	}
 	if slices.ContainsFunc(d.Health, hasReason) {
 		return ""

@@ -8,18 +8,18 @@ import (
 	"sort"
 	"strings"
 
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 
 // of prints s in the colour of a severity, as the page does.
-func (c colors) of(severity status.Severity, s string) string {
+func (c colors) of(severity api.Severity, s string) string {
 	switch severity {
-	case status.Failing:
+	case api.Failing:
 		return c.red(s)
-	case status.Warn:
+	case api.Warn:
 		return c.yellow(s)
 	case "":
 		return c.green(s)
@@ -43,7 +43,7 @@ func showVerdict(b *strings.Builder, p colors, v *fleet.View) {
 // showWay prints the way of the messages, such as "7 devices → 3 gateways → Kafka ✓", and below it the rates.
 func showWay(b *strings.Builder, p colors, w *fleet.Way) {
 	link := func(s fleet.Stage) string {
-		if s.Severity == "" || s.Severity == status.Info {
+		if s.Severity == "" || s.Severity == api.Info {
 			return "→"
 		}
 		return p.of(s.Severity, "✗")
@@ -61,7 +61,7 @@ func showWay(b *strings.Builder, p colors, w *fleet.Way) {
 
 // showProblem prints a problem with its facts, its consequences and its cure.
 func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
-	mark := map[status.Severity]string{status.Failing: "error:", status.Warn: "warning:", status.Info: "note:"}[problem.Severity]
+	mark := map[api.Severity]string{api.Failing: "error:", api.Warn: "warning:", api.Info: "note:"}[problem.Severity]
 	headline := strings.Join(wrap(printable(problem.Headline), screenWidth-len(mark)-1), "\n    ")
 	fmt.Fprintf(b, "\n%s %s\n", p.of(problem.Severity, mark), p.bold(headline))
 	indent := func(style func(string) string, texts ...string) {
@@ -79,7 +79,7 @@ func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
 	indent(plain, withLabel(label, problem.Facts)...)
 	for _, c := range problem.Consequences {
 		indent(plain, withLabel(fmt.Sprintf("%s (%s)", c.Title, c.Code), c.Facts)...)
-		if c.Severity == status.Failing { // otherwise the cure of the cause is enough
+		if c.Severity == api.Failing { // otherwise the cure of the cause is enough
 			indent(p.dim, c.Advice)
 		}
 	}
@@ -123,7 +123,7 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 }
 
 // latestChanges returns the changes through the centre from the latest report of a site.
-func latestChanges(gateways []fleet.Gateway) []settings.Outcome {
+func latestChanges(gateways []fleet.Gateway) []siteconfig.Outcome {
 	var latest *fleet.Gateway
 	for i, g := range gateways {
 		if g.Report != nil && (latest == nil || g.SeenSeconds < latest.SeenSeconds) {
@@ -164,30 +164,30 @@ type gatewayColumn struct {
 	isWide bool // only with --wide
 	isText bool
 	isNow  bool // only of a gateway that is alive
-	cell   func(g *fleet.Gateway, r *status.Report) string
+	cell   func(g *fleet.Gateway, r *api.Report) string
 }
 
 var gatewayColumns = []gatewayColumn{
-	{"DEVICES", false, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Count(r.Devices) }},
+	{"DEVICES", false, false, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Count(r.Devices) }},
 	{"WAITING", false, false, false, waitingText},
-	{"SIZE", true, false, false, func(_ *fleet.Gateway, r *status.Report) string { return human.Bytes(r.Backlog.Bytes) }},
-	{"OLDEST", false, false, false, func(_ *fleet.Gateway, r *status.Report) string { return human.Seconds(r.Backlog.OldestSeconds) }},
-	{"BUFFER", false, false, false, func(g *fleet.Gateway, _ *status.Report) string { return g.Buffer.Text }},
-	{"DONE IN", true, false, true, func(g *fleet.Gateway, _ *status.Report) string { return human.Seconds(g.EmptySeconds) }},
-	{"IN/S", true, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Rate(r.Rates.Received) }},
-	{"OUT/S", true, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Rate(r.Rates.Drained) }},
-	{"BYTES/S", true, false, true, func(_ *fleet.Gateway, r *status.Report) string { return human.Bytes(int64(r.Rates.DrainedBytes)) }},
-	{"UPLINK", false, true, true, func(_ *fleet.Gateway, r *status.Report) string { return printable(r.Uplink) }},
-	{"SEEN", true, false, false, func(g *fleet.Gateway, _ *status.Report) string { return human.Seconds(g.SeenSeconds) }},
-	{"FREE", true, false, false, func(_ *fleet.Gateway, r *status.Report) string { return human.Bytes(r.FreeBytes) }},
-	{"CARD", true, false, false, func(_ *fleet.Gateway, r *status.Report) string { return numberText(r.CardLifeUsed, "%") }},
-	{"TEMP", true, false, false, func(_ *fleet.Gateway, r *status.Report) string { return numberText(r.Celsius, "°C") }},
-	{"VERSION", false, true, false, func(_ *fleet.Gateway, r *status.Report) string { return shortVersion(r.Software) }},
+	{"SIZE", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Bytes(r.Backlog.Bytes) }},
+	{"OLDEST", false, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Seconds(r.Backlog.OldestSeconds) }},
+	{"BUFFER", false, false, false, func(g *fleet.Gateway, _ *api.Report) string { return g.Buffer.Text }},
+	{"DONE IN", true, false, true, func(g *fleet.Gateway, _ *api.Report) string { return human.Seconds(g.EmptySeconds) }},
+	{"IN/S", true, false, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Rate(r.Rates.Received) }},
+	{"OUT/S", true, false, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Rate(r.Rates.Drained) }},
+	{"BYTES/S", true, false, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Bytes(int64(r.Rates.DrainedBytes)) }},
+	{"UPLINK", false, true, true, func(_ *fleet.Gateway, r *api.Report) string { return printable(r.Uplink) }},
+	{"SEEN", true, false, false, func(g *fleet.Gateway, _ *api.Report) string { return human.Seconds(g.SeenSeconds) }},
+	{"FREE", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Bytes(r.FreeBytes) }},
+	{"CARD", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return numberText(r.CardLifeUsed, "%") }},
+	{"TEMP", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return numberText(r.Celsius, "°C") }},
+	{"VERSION", false, true, false, func(_ *fleet.Gateway, r *api.Report) string { return shortVersion(r.Software) }},
 }
 
 // waitingText returns the number of waiting records. It is "" if that is not known: the gateway reports no more, and had none in
 // its last report, or others lead its partitions.
-func waitingText(g *fleet.Gateway, r *status.Report) string {
+func waitingText(g *fleet.Gateway, r *api.Report) string {
 	if g.State == fleet.Dead || r.Backlog.Records == 0 && g.EmptySeconds < 0 {
 		return ""
 	}

@@ -12,25 +12,25 @@ import (
 
 	"github.com/spf13/cobra"
 
-	update "cistern/agent/rollout/upgrade"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/human"
 )
 
 // updateFile is a package with its signature. The gateway verifies the signature, since it has the public key.
 type updateFile struct {
-	update.Package
+	upgrade.Package
 	path      string
 	size      int64
-	isForced  bool           // the health check does not compare what flows
-	signature string         // for any gateway; "" for a downgrade
-	signer    *update.Signer // for a downgrade, which has a signature for each gateway
+	isForced  bool            // the health check does not compare what flows
+	signature string          // for any gateway; "" for a downgrade
+	signer    *upgrade.Signer // for a downgrade, which has a signature for each gateway
 }
 
 // read reads a package, and checks that it is complete.
 func (f *updateFlags) read(path string) (*updateFile, error) {
-	p, err := update.ReadPackage(path)
-	if errors.Is(err, update.ErrNotPackage) {
+	p, err := upgrade.ReadPackage(path)
+	if errors.Is(err, upgrade.ErrNotPackage) {
 		return nil, withHint(err, "packages have names like cistern_1.3_arm64.deb")
 	}
 	if err != nil {
@@ -52,7 +52,7 @@ func (f *updateFlags) read(path string) (*updateFile, error) {
 	}
 	file.signature, err = f.signature(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, usageError("name the key with --update-key, or put "+filepath.Base(path)+update.SignatureSuffix+" beside the package: see `cistern update --help`",
+		return nil, usageError("name the key with --update-key, or put "+filepath.Base(path)+upgrade.SignatureSuffix+" beside the package: see `cistern update --help`",
 			"%s is not signed: %w", path, err)
 	}
 	return file, err
@@ -61,7 +61,7 @@ func (f *updateFlags) read(path string) (*updateFile, error) {
 // signature returns the signature beside a package. With --update-key, or if there is none, it signs the package.
 func (f *updateFlags) signature(path string) (string, error) {
 	if f.key == "" {
-		if signature, err := update.ReadSignature(path); !errors.Is(err, fs.ErrNotExist) {
+		if signature, err := upgrade.ReadSignature(path); !errors.Is(err, fs.ErrNotExist) {
 			return signature, err
 		}
 	}
@@ -69,12 +69,12 @@ func (f *updateFlags) signature(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return signer.Sign(path, update.Namespace)
+	return signer.Sign(path, upgrade.Namespace)
 }
 
 // signer returns the key in --update-key, or else that beside the site's key.
-func (f *updateFlags) signer() (*update.Signer, error) {
-	return update.ReadSigner(cmp.Or(f.key, f.remote.besideSiteKey(update.PrivateFile)))
+func (f *updateFlags) signer() (*upgrade.Signer, error) {
+	return upgrade.ReadSigner(cmp.Or(f.key, f.remote.besideSiteKey(upgrade.PrivateFile)))
 }
 
 // downgradeFlag adds the flag that allows an older version.
@@ -88,10 +88,10 @@ func (u *updateFile) String() string {
 }
 
 // send uploads the file to a gateway. It also writes the bytes that were sent to meter. installed is the gateway's package.
-func (u *updateFile) send(ctx context.Context, client *status.Client, installed update.Package, meter io.Writer) (err error) {
+func (u *updateFile) send(ctx context.Context, client *api.Client, installed upgrade.Package, meter io.Writer) (err error) {
 	signature := u.signature
 	if u.signer != nil {
-		if signature, err = u.signer.Sign(u.path, update.DowngradeNamespace(installed.Installation)); err != nil {
+		if signature, err = u.signer.Sign(u.path, upgrade.DowngradeNamespace(installed.Installation)); err != nil {
 			return err
 		}
 	}

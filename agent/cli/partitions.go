@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 )
 
@@ -44,7 +44,7 @@ func newPartitions() *cobra.Command {
 	return c
 }
 
-func showReplicas(b *strings.Builder, _ colors, d *status.Document, all []partitionJSON, wide bool) {
+func showReplicas(b *strings.Builder, _ colors, d *api.Document, all []partitionJSON, wide bool) {
 	columns := []string{"LEADER", "IN SYNC", "LAG", "REPLICAS"}
 	if wide {
 		columns = []string{"LEADER", "EPOCH", "START", "HW", "END", "LAG", "ISR", "REPLICAS"}
@@ -53,7 +53,7 @@ func showReplicas(b *strings.Builder, _ colors, d *status.Document, all []partit
 }
 
 // choosePartitions returns the partitions of one stream, or all.
-func choosePartitions(d *status.Document, args []string) ([]partitionJSON, error) {
+func choosePartitions(d *api.Document, args []string) ([]partitionJSON, error) {
 	all := allPartitions(d)
 	if len(args) == 0 {
 		return all, nil
@@ -69,7 +69,7 @@ func choosePartitions(d *status.Document, args []string) ([]partitionJSON, error
 }
 
 // partitionNote returns the problems of a partition for the note below the table.
-func partitionNote(d *status.Document, p *partitionJSON) string {
+func partitionNote(d *api.Document, p *partitionJSON) string {
 	var notes []string
 	if d.Site != nil && p.Leader == "" {
 		notes = append(notes, "no leader")

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 
@@ -33,13 +33,13 @@ Without a partition, the command is for all that have no leader.
 `
 
 func newElect() *cobra.Command {
-	var o status.ElectOrder
+	var o api.ElectOrder
 	c := gatewayCommand(&cobra.Command{
 		Use:   "elect [STREAM/PARTITION]",
 		Short: "make another gateway the leader of a partition",
 		Long:  electHelp,
 		Args:  arguments(0, 1, "at most one STREAM/PARTITION"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
+	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		if len(args) == 0 {
 			return electAll(c, client, o)
 		}
@@ -55,7 +55,7 @@ func newElect() *cobra.Command {
 }
 
 // electAll calls elect for each partition without a leader.
-func electAll(c *cobra.Command, client *status.Client, o status.ElectOrder) error {
+func electAll(c *cobra.Command, client *api.Client, o api.ElectOrder) error {
 	d, err := client.Status(c.Context())
 	if err != nil {
 		return err
@@ -78,12 +78,12 @@ func electAll(c *cobra.Command, client *status.Client, o status.ElectOrder) erro
 
 // elect orders an election. Before an unclean one it shows the records that would be given up, and
 // asks for confirmation. If no record would be lost, it orders a clean election.
-func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o status.ElectOrder) error {
+func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.ElectOrder) error {
 	o.Stream, o.Partition = id.Stream, id.Partition
 	if o.Unclean {
 		preview := o
 		preview.Try = true
-		a, err := status.Elect.Send(c.Context(), client, preview)
+		a, err := api.Elect.Send(c.Context(), client, preview)
 		if err != nil {
 			return err
 		}
@@ -101,7 +101,7 @@ func elect(c *cobra.Command, client *status.Client, id metadata.PartitionID, o s
 			o.To = a.Leader // another leader might lack other records than were shown
 		}
 	}
-	a, err := status.Elect.Send(c.Context(), client, o)
+	a, err := api.Elect.Send(c.Context(), client, o)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/sys"
 )
 
@@ -16,8 +16,8 @@ func permissionHint(err error) string {
 	switch path, name := deniedOwner(err); {
 	case name == "":
 		return ""
-	case owner.IsRoot():
-		return "root uses a gateway's files with the permissions of its user, " + owner.Name(os.Geteuid()) + ": see `ls -ld " + sys.ShellQuote(path) + "`"
+	case privdrop.IsRoot():
+		return "root uses a gateway's files with the permissions of its user, " + privdrop.Name(os.Geteuid()) + ": see `ls -ld " + sys.ShellQuote(path) + "`"
 	case name == "you":
 		return path + " belongs to you, but its mode denies access: see `ls -ld " + path + "`"
 	default:
@@ -29,14 +29,14 @@ func permissionHint(err error) string {
 // "you" for the user of this process, or "" if the owner is not the reason or not known.
 func deniedOwner(err error) (path, name string) {
 	for path = deniedPath(err); path != ""; path = filepath.Dir(path) {
-		uid, ok := owner.Of(path)
+		uid, ok := privdrop.Of(path)
 		switch me := os.Geteuid(); {
 		case ok && me == 0: // root was denied for another reason
 			return path, ""
 		case ok && uid == me:
 			return path, "you"
 		case ok:
-			return path, owner.Name(uid)
+			return path, privdrop.Name(uid)
 		case path == filepath.Dir(path):
 			return path, ""
 		}

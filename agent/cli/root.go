@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 
 	"github.com/spf13/cobra"
 )
@@ -30,7 +30,7 @@ Exit status: 0 success; 1 failure; 2 wrong flags, arguments or configuration;
 
 // execute runs one command line and returns the exit code.
 func execute(ctx context.Context, args []string, s stdio) int {
-	defer owner.Restore()()
+	defer privdrop.Restore()()
 	out, errOut := newSafeWriter(s.out), newSafeWriter(s.err)
 	defer out.flush()
 	defer errOut.flush()

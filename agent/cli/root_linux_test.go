@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"cistern/agent/config"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/await"
 	"cistern/segstore"
 )
@@ -29,7 +29,7 @@ type machine struct {
 }
 
 func newMachine(t *testing.T) *machine {
-	if !owner.IsRoot() {
+	if !privdrop.IsRoot() {
 		t.Skip("needs root")
 	}
 	t.Parallel()
@@ -92,7 +92,7 @@ func TestRootLeavesNoFilesInDataDirectory(t *testing.T) {
 		}
 	}
 	await.NoError(t, filepath.WalkDir(m.data, func(path string, _ fs.DirEntry, err error) error {
-		if uid, _ := owner.Of(path); uid != serviceUID {
+		if uid, _ := privdrop.Of(path); uid != serviceUID {
 			t.Errorf("%s belongs to user %d", path, uid)
 		}
 		return err

@@ -15,9 +15,9 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/hangup"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/agent/host/process"
 	"cistern/segstore"
 )
@@ -78,8 +78,8 @@ func newRun() *cobra.Command {
 		if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before the settings, which are in that folder
 			return err
 		}
-		folder, err := settings.Open(conf.Gateway.Data, agent.CheckSettings)
-		if errors.Is(err, settings.ErrInUse) {
+		folder, err := siteconfig.Open(conf.Gateway.Data, agent.CheckSettings)
+		if errors.Is(err, siteconfig.ErrInUse) {
 			err = fmt.Errorf("%s: %w", conf.Gateway.Data, agent.ErrInUse)
 		}
 		if err == nil {
@@ -104,14 +104,14 @@ func newRun() *cobra.Command {
 
 // becomeGatewayUser gives up root for good, if gatewayFlags.load has found another user for the gateway.
 func becomeGatewayUser(gateway *gatewayFlags, c *config.Config) error {
-	if s := serviceOf(gateway.config); s != nil && owner.IsRoot() { // otherwise systemd creates the directory
-		owner.Leave()
+	if s := serviceOf(gateway.config); s != nil && privdrop.IsRoot() { // otherwise systemd creates the directory
+		privdrop.Leave()
 		user := gatewayUser(gateway.config, gateway.data, c)
 		if err := errors.Join(user.MakeDir(c.Gateway.Data), user.Enter()); err != nil {
 			return err
 		}
 	}
-	return owner.Commit()
+	return privdrop.Commit()
 }
 
 // explainStart adds a hint to the error of a gateway that can't start.
@@ -147,7 +147,7 @@ func newLog(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
 type reloader struct {
 	hangups <-chan os.Signal
 	gateway *gatewayFlags
-	folder  *settings.Folder
+	folder  *siteconfig.Folder
 	running config.Config // with which the gateway was started
 	level   *slog.LevelVar
 	log     *slog.Logger

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/export"
 	"cistern/bridge/mqtt"
@@ -24,7 +24,7 @@ import (
 // records the orders that it gets.
 type fakeAgent struct {
 	mu     sync.Mutex
-	doc    *status.Document
+	doc    *api.Document
 	orders []string
 }
 
@@ -34,29 +34,29 @@ func (s *script) startFake(file string) error {
 	if err != nil {
 		return err
 	}
-	s.fake = &fakeAgent{doc: new(status.Document)}
+	s.fake = &fakeAgent{doc: new(api.Document)}
 	if err := json.Unmarshal(b, s.fake.doc); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(filepath.Join(s.dir, "cistern-data"), 0o700); err != nil {
 		return err
 	}
-	server := &status.Server{Socket: filepath.Join(s.dir, "cistern-data", "cistern.sock"), Gatherer: s.fake, Transfer: emptyTransfer{}}
+	server := &api.Server{Socket: filepath.Join(s.dir, "cistern-data", "cistern.sock"), Gatherer: s.fake, Transfer: emptyTransfer{}}
 	if s.fake.doc.Site != nil {
-		status.Evacuate.Handle(server, s.fake.Evacuate)
-		status.RemoveMember.Handle(server, s.fake.RemoveMember)
-		status.Elect.Handle(server, s.fake.Elect)
+		api.Evacuate.Handle(server, s.fake.Evacuate)
+		api.RemoveMember.Handle(server, s.fake.RemoveMember)
+		api.Elect.Handle(server, s.fake.Elect)
 	}
 	if s.fake.doc.Uplink.State != "none" {
-		status.PauseDrain.Handle(server, s.fake.PauseDrain)
-		status.SkipDrain.Handle(server, s.fake.SkipDrain)
-		status.RetryDrain.Handle(server, s.fake.RetryDrain)
+		api.PauseDrain.Handle(server, s.fake.PauseDrain)
+		api.SkipDrain.Handle(server, s.fake.SkipDrain)
+		api.RetryDrain.Handle(server, s.fake.RetryDrain)
 	}
 	if s.system != "" {
 		handleUpdates(server, s.system)
 	}
 	if s.port != nil {
-		server.Remote = s.port.Listener(status.Protocol)
+		server.Remote = s.port.Listener(api.Protocol)
 		server.AdmitOperator = (&operator.Authenticator{File: filepath.Join(s.dir, "cistern-data", "operator")}).Admit
 		background(s.T, s.port.Run)
 	}
@@ -65,14 +65,14 @@ func (s *script) startFake(file string) error {
 }
 
 // emptyTransfer has no records to export.
-type emptyTransfer struct{ status.RecordTransfer }
+type emptyTransfer struct{ api.RecordTransfer }
 
 func (emptyTransfer) Export(context.Context, export.Query, func(*export.Piece) error) error {
 	return nil
 }
 
 // serve runs the server of a fake gateway until the test ends.
-func serve(t *testing.T, server *status.Server) {
+func serve(t *testing.T, server *api.Server) {
 	await.NoError(t, server.Listen())
 	background(t, server.Run)
 }
@@ -102,10 +102,10 @@ func (f *fakeAgent) order(format string, args ...any) {
 }
 
 // Status implements status.Gatherer.
-func (f *fakeAgent) Status() *status.Document {
+func (f *fakeAgent) Status() *api.Document {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var d status.Document // a deep copy: orders may change members while the answer is written
+	var d api.Document // a deep copy: orders may change members while the answer is written
 	b, err := json.Marshal(f.doc)
 	if err := errors.Join(err, json.Unmarshal(b, &d)); err != nil {
 		panic(err)
@@ -115,22 +115,22 @@ func (f *fakeAgent) Status() *status.Document {
 }
 
 // Devices implements status.Gatherer.
-func (f *fakeAgent) Devices(filter string) *status.DeviceList {
+func (f *fakeAgent) Devices(filter string) *api.DeviceList {
 	all := []mqtt.Device{
 		{Client: "press-7", User: "hall-1", Address: "10.0.0.17", Connected: true, Seen: time.Now().Add(-12 * time.Second), Messages: 48211, QoS: []int{0, 1}, Rate: 2.5},
 		{Client: "valve-3", Seen: time.Now().Add(-26 * time.Hour)},
 		{Client: "meter", Address: "10.0.0.18", Connected: true, Seen: time.Now()},
 	}
-	return status.ListDevices(slices.Values(all), f.doc.MQTT.Problems, filter)
+	return api.ListDevices(slices.Values(all), f.doc.MQTT.Problems, filter)
 }
 
 // Tail implements status.Gatherer.
-func (f *fakeAgent) Tail(context.Context, status.TailQuery, func(*status.TailRecord) error) error {
+func (f *fakeAgent) Tail(context.Context, api.TailQuery, func(*api.TailRecord) error) error {
 	return errors.New("there are no records")
 }
 
 // Evacuate carries out status.Evacuate. The leaderships move at once.
-func (f *fakeAgent) Evacuate(_ context.Context, o status.MemberOrder) error {
+func (f *fakeAgent) Evacuate(_ context.Context, o api.MemberOrder) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("evacuate %s %t", o.Name, o.On)
@@ -139,7 +139,7 @@ func (f *fakeAgent) Evacuate(_ context.Context, o status.MemberOrder) error {
 }
 
 // RemoveMember carries out status.RemoveMember.
-func (f *fakeAgent) RemoveMember(_ context.Context, o status.MemberOrder) error {
+func (f *fakeAgent) RemoveMember(_ context.Context, o api.MemberOrder) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("remove %s", o.Name)
@@ -148,41 +148,41 @@ func (f *fakeAgent) RemoveMember(_ context.Context, o status.MemberOrder) error 
 
 // Elect carries out status.Elect. Partition 0 of each stream can have a clean election, the others
 // only an unclean one.
-func (f *fakeAgent) Elect(_ context.Context, o status.ElectOrder) (status.ElectAnswer, error) {
+func (f *fakeAgent) Elect(_ context.Context, o api.ElectOrder) (api.ElectAnswer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("elect %s/%d to %q unclean=%t try=%t", o.Stream, o.Partition, o.To, o.Unclean, o.Try)
 	switch {
 	case o.Partition == 0:
-		return status.ElectAnswer{Leader: "gateway-2"}, nil
+		return api.ElectAnswer{Leader: "gateway-2"}, nil
 	case !o.Unclean:
-		return status.ElectAnswer{}, errors.New("replica is not eligible: no replica is in sync")
+		return api.ElectAnswer{}, errors.New("replica is not eligible: no replica is in sync")
 	}
-	return status.ElectAnswer{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
+	return api.ElectAnswer{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
 }
 
 // PauseDrain carries out status.PauseDrain. Another gateway drains partition 1, and does not answer.
-func (f *fakeAgent) PauseDrain(_ context.Context, o status.PauseOrder) (status.PauseAnswer, error) {
+func (f *fakeAgent) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseAnswer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("pause %q/%d %t", o.Stream, o.Partition, o.On)
 	switch {
 	case o.Stream == "other":
-		return status.PauseAnswer{}, errors.New(`there is no stream "other"`)
+		return api.PauseAnswer{}, errors.New(`there is no stream "other"`)
 	case o.Partition == 0:
-		return status.PauseAnswer{Done: []string{"mqtt/0"}}, nil
+		return api.PauseAnswer{Done: []string{"mqtt/0"}}, nil
 	}
-	return status.PauseAnswer{Done: []string{"mqtt/0", "mqtt/2"}, Elsewhere: []status.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
+	return api.PauseAnswer{Done: []string{"mqtt/0", "mqtt/2"}, Elsewhere: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
 }
 
 // RetryDrain carries out status.RetryDrain. This gateway has quarantined records of mqtt/0. Gateway-2
 // has some as well, and does not answer.
-func (f *fakeAgent) RetryDrain(_ context.Context, o status.RetryOrder) (a status.RetryAnswer, err error) {
+func (f *fakeAgent) RetryDrain(_ context.Context, o api.RetryOrder) (a api.RetryAnswer, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("retry %q/%d", o.Stream, o.Partition)
 	if o.Stream != "alarms" {
-		a.Done = []status.Retry{{Partition: "mqtt/0", Records: 2537}}
+		a.Done = []api.Retry{{Partition: "mqtt/0", Records: 2537}}
 	}
 	if o.Stream == "" {
 		a.Elsewhere = []string{"gateway-2 (it is not in touch)"}
@@ -191,17 +191,17 @@ func (f *fakeAgent) RetryDrain(_ context.Context, o status.RetryOrder) (a status
 }
 
 // SkipDrain carries out status.SkipDrain. The drain is at offset 5, and batches have ten records.
-func (f *fakeAgent) SkipDrain(_ context.Context, o status.SkipOrder) (status.SkipAnswer, error) {
+func (f *fakeAgent) SkipDrain(_ context.Context, o api.SkipOrder) (api.SkipAnswer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("skip %s/%d to %d why=%q try=%t", o.Stream, o.Partition, o.To, o.Why, o.Try)
 	if o.Partition == 1 {
-		return status.SkipAnswer{}, errors.New("mqtt/1 is drained by gateway-2; ask there")
+		return api.SkipAnswer{}, errors.New("mqtt/1 is drained by gateway-2; ask there")
 	}
-	if o.To == status.SkipToEnd {
+	if o.To == api.SkipToEnd {
 		o.To = 1240
 	}
-	a := status.SkipAnswer{First: 5, Next: max(5, o.To/10*10), FirstTime: time.UnixMilli(1_700_000_000_000), LastTime: time.UnixMilli(1_700_000_900_000)}
+	a := api.SkipAnswer{First: 5, Next: max(5, o.To/10*10), FirstTime: time.UnixMilli(1_700_000_000_000), LastTime: time.UnixMilli(1_700_000_900_000)}
 	a.Records = a.Next - a.First
 	return a, nil
 }

@@ -9,7 +9,7 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -25,8 +25,8 @@ func (s *script) device() (mqtt.Client, error) {
 	return client, awaitAnswer(client.Connect())
 }
 
-func (s *script) status() (*status.Document, error) {
-	return status.NewClient(filepath.Join(s.dir, "cistern-data", "cistern.sock")).Status(s.Context())
+func (s *script) status() (*api.Document, error) {
+	return api.NewClient(filepath.Join(s.dir, "cistern-data", "cistern.sock")).Status(s.Context())
 }
 
 // awaitAnswer waits for the answer to an MQTT request.

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"cistern/agent"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/await"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // The scripts in testdata test the program itself. Each runs in a folder of its own, with the files
@@ -83,8 +83,8 @@ type script struct {
 	agent          *exec.Cmd
 	log            bytes.Buffer // of the agent
 	fake           *fakeAgent
-	port           *port.Port    // of the fake agent
-	system         update.System // of the fake agent
+	port           *transport.Port // of the fake agent
+	system         upgrade.System  // of the fake agent
 }
 
 func newScript(t *testing.T) *script {

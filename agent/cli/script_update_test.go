@@ -8,22 +8,22 @@ import (
 	"strconv"
 	"strings"
 
-	update "cistern/agent/rollout/upgrade"
-	updatetest "cistern/agent/rollout/upgrade/upgradetest"
-	status "cistern/agent/api"
-	port "cistern/gossip/transport"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade/upgradetest"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
 
 // handleUpdates lets a fake gateway run from a package.
-func handleUpdates(server *status.Server, u update.System) {
+func handleUpdates(server *api.Server, u upgrade.System) {
 	server.ReceiveUpdate = u.Receive
-	status.GetFlow.Handle(server, func(context.Context) (*status.Flow, error) { return new(status.Flow), nil })
-	status.InstallUpdate.Handle(server, func(ctx context.Context, o status.InstallOrder) error { return u.Install(ctx, o.Version) })
-	status.GetUpdateState.Handle(server, func(ctx context.Context) (*status.UpdateState, error) {
+	api.GetFlow.Handle(server, func(context.Context) (*api.Flow, error) { return new(api.Flow), nil })
+	api.InstallUpdate.Handle(server, func(ctx context.Context, o api.InstallOrder) error { return u.Install(ctx, o.Version) })
+	api.GetUpdateState.Handle(server, func(ctx context.Context) (*api.UpdateState, error) {
 		last := u.Last()
 		installed, err := u.Installed(ctx)
-		return &status.UpdateState{Package: installed, Gateway: "gateway-1", Last: last}, err
+		return &api.UpdateState{Package: installed, Gateway: "gateway-1", Last: last}, err
 	})
 }
 
@@ -33,7 +33,7 @@ func (s *script) openPort(keyFile string) error {
 	if err != nil {
 		return err
 	}
-	if s.port, err = port.Listen("127.0.0.1:0", key, "gateway-1"); err == nil {
+	if s.port, err = transport.Listen("127.0.0.1:0", key, "gateway-1"); err == nil {
 		s.port.Logger = slog.New(slog.DiscardHandler)
 	}
 	return err
@@ -41,7 +41,7 @@ func (s *script) openPort(keyFile string) error {
 
 // installed lets the next fake gateway run from a package. It trusts the script's update.pub.
 func (s *script) installed(version string) error {
-	s.system = updatetest.Start(s, version, s.dir, func(next string) string {
+	s.system = upgradetest.Start(s, version, s.dir, func(next string) string {
 		if strings.Contains(next, "broken") {
 			return "it has ended 5 times"
 		}
@@ -53,7 +53,7 @@ func (s *script) installed(version string) error {
 // deb writes a package: args are its name, version, architecture, and if it is to be truncated, its size.
 func (s *script) deb(args []string) error {
 	path := filepath.Join(s.dir, args[0])
-	updatetest.WritePackage(s, path, args[1], args[2])
+	upgradetest.WritePackage(s, path, args[1], args[2])
 	if len(args) < 4 {
 		return nil
 	}

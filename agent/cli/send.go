@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
-	desk "cistern/agent/uplink/sender"
+	"cistern/agent/uplink/sender"
 	"cistern/bridge/downlink"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -52,7 +52,7 @@ have got it. After any other status nothing was sent.
 type sendCommand struct {
 	centre  centreFlags
 	desk    deskFlags
-	command desk.Command
+	command sender.Command
 	json    bool
 }
 
@@ -119,14 +119,14 @@ func (s *sendCommand) run(c *cobra.Command, args []string) error {
 	if cfg.Downlink.Topic != "" && len(cfg.Downlink.Allow) > 0 && !cfg.Downlink.Allows(o.Topic) {
 		fmt.Fprintf(c.ErrOrStderr(), "note: allow in [downlink] of this file has no filter for %s; the site decides\n", printable(o.Topic))
 	}
-	sender, err := openSender(&cfg)
+	producer, err := openSender(&cfg)
 	if err != nil {
 		return err
 	}
-	defer sender.Close()
+	defer producer.Close()
 	line := &receiptLine{w: c.OutOrStdout(), site: cfg.Gateway.Site, json: s.json}
 	line.isTerminal = onTerminal(line.w) && !s.json
-	if err := give(c.Context(), sender, o, s.desk.wait > 0); err != nil {
+	if err := give(c.Context(), producer, o, s.desk.wait > 0); err != nil {
 		return err
 	}
 	if s.desk.wait <= 0 {
@@ -135,29 +135,29 @@ func (s *sendCommand) run(c *cobra.Command, args []string) error {
 	ctx, cancel := context.WithTimeout(c.Context(), s.desk.wait)
 	defer cancel()
 	defer line.end()
-	return line.follow(ctx, sender, o)
+	return line.follow(ctx, producer, o)
 }
 
 // openSender is desk.Open with hints.
-func openSender(cfg *config.Config) (*desk.Sender, error) {
-	sender, err := desk.Open(cfg)
+func openSender(cfg *config.Config) (*sender.Sender, error) {
+	producer, err := sender.Open(cfg)
 	switch {
-	case errors.Is(err, desk.ErrNoSite):
+	case errors.Is(err, sender.ErrNoSite):
 		return nil, usageError(`name it with --site, as site in [gateway] of its gateways has it; "default" is no name`, "%w", err)
-	case errors.Is(err, desk.ErrNotKafka):
+	case errors.Is(err, sender.ErrNotKafka):
 		return nil, usageError("to reach devices through an MQTT broker, see docs/bridges.md", "%w", err)
 	case err != nil:
 		return nil, usageError("", "%w", err)
 	}
-	return sender, nil
+	return producer, nil
 }
 
 // readCommand completes and checks the command.
 func (s *sendCommand) readCommand(c *cobra.Command, topic, payload string) (err error) {
 	o := &s.command
-	o.ID, o.Topic, o.Payload = desk.NewID(), topic, []byte(payload)
+	o.ID, o.Topic, o.Payload = sender.NewID(), topic, []byte(payload)
 	switch {
-	case !message.IsTopic(topic) || topic[0] == '$':
+	case !record.IsTopic(topic) || topic[0] == '$':
 		return usageError("topics look like press-7/set, without + and #, and without $ in front", "%q is not a topic for a device", topic)
 	case len(topic) > downlink.MaxTopicBytes:
 		return usageError("", "the topic has %s bytes; at most %s are allowed", human.Count(len(topic)), human.Count(downlink.MaxTopicBytes))
@@ -180,14 +180,14 @@ func (s *sendCommand) readCommand(c *cobra.Command, topic, payload string) (err 
 }
 
 // give gives a command to Kafka. With watch, sender.Receipt then returns its receipts.
-func give(ctx context.Context, sender *desk.Sender, o *desk.Command, watch bool) (err error) {
+func give(ctx context.Context, producer *sender.Sender, o *sender.Command, watch bool) (err error) {
 	if watch {
-		err = sender.Watch(ctx, o.ID)
+		err = producer.Watch(ctx, o.ID)
 	}
 	if err == nil {
-		err = sender.Send(ctx, o)
+		err = producer.Send(ctx, o)
 	}
-	if errors.Is(err, desk.ErrUnclear) {
+	if errors.Is(err, sender.ErrUnclear) {
 		return &exitError{err, "if you send it again, it may arrive twice; its id in receipts is " + o.ID, exitWaiting}
 	}
 	return fleetError(err)
@@ -207,7 +207,7 @@ type receiptSource interface {
 }
 
 // follow prints the receipts until one has a final state. It returns nil if the command was delivered.
-func (l *receiptLine) follow(ctx context.Context, receipts receiptSource, o *desk.Command) error {
+func (l *receiptLine) follow(ctx context.Context, receipts receiptSource, o *sender.Command) error {
 	l.draw("waiting for " + l.site)
 	for {
 		r, err := receipts.Receipt(ctx)
@@ -238,7 +238,7 @@ func failureOf(r *downlink.Receipt) error {
 }
 
 // stillWaits returns the error for a command without a result. cause has ended the wait.
-func stillWaits(o *desk.Command, site string, isPending bool, cause error) error {
+func stillWaits(o *sender.Command, site string, isPending bool, cause error) error {
 	err := fmt.Errorf("no receipt yet: the command stays in Kafka until %s fetches it", site)
 	if isPending {
 		err = fmt.Errorf("not delivered yet: the command is pending at %s", site)
@@ -254,7 +254,7 @@ func stillWaits(o *desk.Command, site string, isPending bool, cause error) error
 }
 
 // printSent prints that Kafka has the command.
-func (l *receiptLine) printSent(o *desk.Command) error {
+func (l *receiptLine) printSent(o *sender.Command) error {
 	if l.json {
 		return json.NewEncoder(l.w).Encode(map[string]string{"id": o.ID, "site": l.site, "topic": o.Topic})
 	}

@@ -13,7 +13,7 @@ import (
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 
-	desk "cistern/agent/uplink/sender"
+	"cistern/agent/uplink/sender"
 	"cistern/bridge/downlink"
 	"cistern/gossip/base/await"
 )
@@ -117,7 +117,7 @@ func TestReceiptLine(t *testing.T) {
 	} {
 		var b strings.Builder
 		l := &receiptLine{w: &b, site: "plant-7", isTerminal: true}
-		exit := printError(new(strings.Builder), l.follow(t.Context(), &receipts{all: test.all}, new(desk.Command)))
+		exit := printError(new(strings.Builder), l.follow(t.Context(), &receipts{all: test.all}, new(sender.Command)))
 		l.end()
 		if got := strings.ReplaceAll(b.String(), "2020-01-02 ", ""); exit != test.exit || !strings.HasSuffix(got, "\r"+test.line+"\x1b[K\n") {
 			t.Errorf("%s: got exit code %d and %q", name, exit, got)

@@ -9,11 +9,11 @@ import (
 	"path/filepath"
 	"strings"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/host/listen"
 	"cistern/agent/host/process"
 	"cistern/agent/install/service"
-	status "cistern/agent/api"
 	"cistern/gossip/base/sys"
 )
 
@@ -30,7 +30,7 @@ func serviceOf(file string) *service.Service {
 // It returns other errors unchanged.
 func (f *gatewayFlags) explainService(err error) error {
 	isDenied := errors.Is(err, fs.ErrPermission) && os.Getuid() != 0
-	if !isDenied && !errors.Is(err, status.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
+	if !isDenied && !errors.Is(err, api.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
 		return err
 	}
 	s := serviceOf(f.config)

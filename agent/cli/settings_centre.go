@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
-	desk "cistern/agent/uplink/sender"
+	"cistern/agent/config/siteconfig"
+	"cistern/agent/uplink/sender"
 	"cistern/bridge/downlink"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
@@ -47,9 +47,9 @@ func (t *throughCentre) checkFlags(c *cobra.Command) error {
 }
 
 // send sends an order, and waits until the site has taken it on trial.
-func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *settings.Order) error {
-	if o.Trial < settings.TrialMin || o.Trial > settings.TrialMax {
-		return usageError("", "--within is %s; allowed are %s to %s", o.Trial, settings.TrialMin, human.Age(settings.TrialMax))
+func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *siteconfig.Order) error {
+	if o.Trial < siteconfig.TrialMin || o.Trial > siteconfig.TrialMax {
+		return usageError("", "--within is %s; allowed are %s to %s", o.Trial, siteconfig.TrialMin, human.Age(siteconfig.TrialMax))
 	}
 	cfg, err := (&centreFlags{config: gateway.config}).load(t.desk.site)
 	if errors.Is(err, errNoCentre) {
@@ -67,7 +67,7 @@ func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *setting
 	if err != nil {
 		return err
 	}
-	order := &desk.Command{ID: desk.NewID(), Topic: downlink.RequestPrefix + settings.OrderTopic, Payload: sealed, QoS: 1}
+	order := &sender.Command{ID: sender.NewID(), Topic: downlink.RequestPrefix + siteconfig.OrderTopic, Payload: sealed, QoS: 1}
 	if err := give(c.Context(), centre, order, t.desk.wait > 0); err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func whereResultIs(cfg *config.Config) string {
 }
 
 // awaitAnswer prints the site's answer to the order.
-func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *desk.Sender, cfg *config.Config) error {
+func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *sender.Sender, cfg *config.Config) error {
 	site := cfg.Gateway.Site
 	ctx, cancel := context.WithTimeout(c.Context(), t.desk.wait)
 	defer cancel()
@@ -97,14 +97,14 @@ func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *desk.Sender, cfg *
 	if err := failureOf(&r); err != nil {
 		return err
 	}
-	var outcome settings.Outcome
+	var outcome siteconfig.Outcome
 	if err := json.Unmarshal(r.Answer, &outcome); err != nil {
 		return &exitError{errors.New("the site's answer can't be read"), whereResultIs(cfg), exitWaiting}
 	}
 	switch line := site + ": " + describeOutcome(outcome); outcome.State {
-	case settings.OnTrial:
+	case siteconfig.OnTrial:
 		return printf(c, "%s\n%s\n", line, whereResultIs(cfg))
-	case settings.Kept: // a restart has delayed the answer
+	case siteconfig.Kept: // a restart has delayed the answer
 		return printf(c, "%s\n", line)
 	default:
 		return &exitError{errors.New(line), "", exitRefused}
@@ -112,7 +112,7 @@ func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *desk.Sender, cfg *
 }
 
 // seal gives an order its site and revision, and returns it signed and encrypted.
-func seal(ctx context.Context, keys *remote, cfg *config.Config, o *settings.Order) ([]byte, error) {
+func seal(ctx context.Context, keys *remote, cfg *config.Config, o *siteconfig.Order) ([]byte, error) {
 	by, err := keys.operator.load()
 	if err != nil {
 		return nil, err

@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
@@ -21,8 +21,8 @@ import (
 
 // confirmForeign asks for a confirmation if the site's settings lack a signature of this operator, since a change signs all of
 // them. A stolen gateway may have sent false ones.
-func confirmForeign(c *cobra.Command, now *settings.Document, key *operator.Key) error {
-	if key == nil || now.HasSameSettings(new(settings.Document)) || now.Verify(operator.PublicKeys{key.Public()}) == nil {
+func confirmForeign(c *cobra.Command, now *siteconfig.Document, key *operator.Key) error {
+	if key == nil || now.HasSameSettings(new(siteconfig.Document)) || now.Verify(operator.PublicKeys{key.Public()}) == nil {
 		return nil
 	}
 	w := c.ErrOrStderr()
@@ -38,9 +38,9 @@ func confirmForeign(c *cobra.Command, now *settings.Document, key *operator.Key)
 
 // settingsTrial follows the trial of a document, and confirms it.
 type settingsTrial struct {
-	client   *status.Client
+	client   *api.Client
 	key      *operator.Key // nil if the operator has none
-	document *settings.Document
+	document *siteconfig.Document
 	progress *progress
 	printed  map[string]string // the last line of each gateway
 	force    bool              // see status.Proposal
@@ -55,7 +55,7 @@ const cancelTimeout = 20 * time.Second
 // run proposes the document, waits until all gateways run it, and confirms it. After an error it cancels the trial.
 func (t *settingsTrial) run(called context.Context) error {
 	t.sign(t.document)
-	if err := status.ProposeSettings.Send(called, t.client, status.Proposal{Document: *t.document, Force: t.force}); err != nil {
+	if err := api.ProposeSettings.Send(called, t.client, api.Proposal{Document: *t.document, Force: t.force}); err != nil {
 		if isUnclear(err) {
 			return withHint(err, "`cistern config show` shows whether the change is on trial; `cistern config cancel` takes it back")
 		}
@@ -76,7 +76,7 @@ func (t *settingsTrial) run(called context.Context) error {
 // isUnclear reports whether a gateway may have carried out an order although it failed with err.
 func isUnclear(err error) bool {
 	e, isNetwork := errors.AsType[net.Error](err)
-	return isNetwork && e.Timeout() || errors.Is(err, context.Canceled) || errors.Is(err, status.ErrHungUp) || strings.Contains(err.Error(), "may still be made")
+	return isNetwork && e.Timeout() || errors.Is(err, context.Canceled) || errors.Is(err, api.ErrHungUp) || strings.Contains(err.Error(), "may still be made")
 }
 
 // takeBack cancels the trial, and returns reason with its result. It returns nil if the site has confirmed the change: the
@@ -85,8 +85,8 @@ func (t *settingsTrial) takeBack(ctx context.Context, reason error) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
 	for {
-		cancelErr := status.CancelSettings.Send(ctx, t.client, settings.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
-		site, err := status.GetSettings.Send(ctx, t.client)
+		cancelErr := api.CancelSettings.Send(ctx, t.client, siteconfig.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
+		site, err := api.GetSettings.Send(ctx, t.client)
 		switch {
 		case err == nil && t.isInEffect(site):
 			return nil
@@ -102,7 +102,7 @@ func (t *settingsTrial) takeBack(ctx context.Context, reason error) error {
 }
 
 // isInEffect reports whether the site has confirmed the document, and prints that.
-func (t *settingsTrial) isInEffect(site *settings.Site) bool {
+func (t *settingsTrial) isInEffect(site *siteconfig.Site) bool {
 	if site.Confirmed == nil || site.Confirmed.Revision != t.document.Revision {
 		return false
 	}
@@ -121,7 +121,7 @@ func (t *settingsTrial) confirm(ctx context.Context) error {
 		}
 	}
 	for {
-		site, err := status.GetSettings.Send(ctx, t.client)
+		site, err := api.GetSettings.Send(ctx, t.client)
 		if err != nil {
 			note(err)
 		} else {
@@ -137,7 +137,7 @@ func (t *settingsTrial) confirm(ctx context.Context) error {
 				note(err)
 			} else {
 				reason = "the site has not stored the confirmation"
-				if site, err := status.GetSettings.Send(ctx, t.client); err == nil && t.isInEffect(site) {
+				if site, err := api.GetSettings.Send(ctx, t.client); err == nil && t.isInEffect(site) {
 					return nil
 				}
 			}
@@ -149,7 +149,7 @@ func (t *settingsTrial) confirm(ctx context.Context) error {
 }
 
 // notInTime returns an error text for gateways that don't run the document.
-func notInTime(site *settings.Site, missing []string) string {
+func notInTime(site *siteconfig.Site, missing []string) string {
 	var all []string
 	for _, name := range missing {
 		if r := site.Reports[name]; r.Reason != "" {
@@ -162,7 +162,7 @@ func notInTime(site *settings.Site, missing []string) string {
 
 // commitIfHealthy confirms the document if the site passes its health check. Otherwise the error says what does not flow.
 func (t *settingsTrial) commitIfHealthy(ctx context.Context) error {
-	health, err := status.CheckRollout.Send(ctx, t.client)
+	health, err := api.CheckRollout.Send(ctx, t.client)
 	if err != nil {
 		return err
 	}
@@ -181,14 +181,14 @@ func (t *settingsTrial) commitIfHealthy(ctx context.Context) error {
 
 // printWait prints the reason for which the command waits, once.
 func (t *settingsTrial) printWait(reason string) {
-	if reason != t.waitsFor && reason != status.Watching {
+	if reason != t.waitsFor && reason != api.Watching {
 		t.waitsFor = reason
 		t.progress.printLine("waiting: %s (--force skips this check)", reason)
 	}
 }
 
 // sign signs a document, if the operator has a key.
-func (t *settingsTrial) sign(d *settings.Document) {
+func (t *settingsTrial) sign(d *siteconfig.Document) {
 	if t.key != nil {
 		d.Sign(t.key)
 	}
@@ -199,22 +199,22 @@ func (t *settingsTrial) sendConfirmation(ctx context.Context) error {
 	confirmed := t.document.WithoutContent()
 	confirmed.Confirmed = true
 	t.sign(confirmed)
-	return status.ConfirmSettings.Send(ctx, t.client, *confirmed)
+	return api.ConfirmSettings.Send(ctx, t.client, *confirmed)
 }
 
 // show prints the gateways' progress. It returns an error if one of them has refused the document.
-func (t *settingsTrial) show(site *settings.Site) error {
+func (t *settingsTrial) show(site *siteconfig.Site) error {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
 		r := site.Reports[name]
 		if r.Revision != t.document.Revision {
 			continue
 		}
-		if r.Phase == settings.Refused {
+		if r.Phase == siteconfig.Refused {
 			return fmt.Errorf("%s %s", name, describeReport(r))
 		}
 		short := r
 		short.Reason = ""
-		if line := describeReport(short); r.Phase != settings.Ready && t.printed[name] != line {
+		if line := describeReport(short); r.Phase != siteconfig.Ready && t.printed[name] != line {
 			t.printed[name] = line
 			t.progress.printLine("%s: %s", name, line)
 		}

@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
 )
@@ -20,28 +20,28 @@ import (
 // fakeSettings is a site of one gateway that runs each document at once. It is cut off from the others while it is asked to
 // confirm one: the answer is an error, and the order is lost or carried out later.
 type fakeSettings struct {
-	site      settings.Site
+	site      siteconfig.Site
 	isLost    bool
-	confirmed *settings.Document // carried out before the cancellation
+	confirmed *siteconfig.Document // carried out before the cancellation
 }
 
-func (f *fakeSettings) Settings(context.Context) (*settings.Site, error) { return &f.site, nil }
+func (f *fakeSettings) Settings(context.Context) (*siteconfig.Site, error) { return &f.site, nil }
 
-func (f *fakeSettings) Propose(_ context.Context, p status.Proposal) error {
+func (f *fakeSettings) Propose(_ context.Context, p api.Proposal) error {
 	d := p.Document
 	f.site.Proposed = &d
-	f.site.Reports = map[string]settings.Report{"a": {Revision: d.Revision, Phase: settings.Running}}
+	f.site.Reports = map[string]siteconfig.Report{"a": {Revision: d.Revision, Phase: siteconfig.Running}}
 	return nil
 }
 
-func (f *fakeSettings) Confirm(_ context.Context, d settings.Document) error {
+func (f *fakeSettings) Confirm(_ context.Context, d siteconfig.Document) error {
 	if !f.isLost {
 		f.confirmed = &d
 	}
 	return errors.New("the change is not confirmed yet, and may still be made")
 }
 
-func (f *fakeSettings) Cancel(_ context.Context, c settings.Cancellation) error {
+func (f *fakeSettings) Cancel(_ context.Context, c siteconfig.Cancellation) error {
 	f.site.Confirmed = f.confirmed
 	if f.site.Confirmed != nil {
 		return errors.New("not on trial")
@@ -54,17 +54,17 @@ func (f *fakeSettings) Cancel(_ context.Context, c settings.Cancellation) error 
 func TestLostConfirmation(t *testing.T) {
 	for _, isLost := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
-			site := &fakeSettings{site: settings.Site{Alive: []string{"a"}}, isLost: isLost}
+			site := &fakeSettings{site: siteconfig.Site{Alive: []string{"a"}}, isLost: isLost}
 			l := newPipeListener()
-			server := &status.Server{Remote: l, AdmitOperator: admitAll}
-			status.GetSettings.Handle(server, site.Settings)
-			status.ProposeSettings.Handle(server, site.Propose)
-			status.CheckRollout.Handle(server, func(context.Context) (status.RolloutHealth, error) { return status.RolloutHealth{}, nil })
-			status.ConfirmSettings.Handle(server, site.Confirm)
-			status.CancelSettings.Handle(server, site.Cancel)
+			server := &api.Server{Remote: l, AdmitOperator: admitAll}
+			api.GetSettings.Handle(server, site.Settings)
+			api.ProposeSettings.Handle(server, site.Propose)
+			api.CheckRollout.Handle(server, func(context.Context) (api.RolloutHealth, error) { return api.RolloutHealth{}, nil })
+			api.ConfirmSettings.Handle(server, site.Confirm)
+			api.CancelSettings.Handle(server, site.Cancel)
 			serve(t, server)
 			var out strings.Builder
-			trial := &settingsTrial{client: status.NewRemoteClient("a", l.dial), document: &settings.Document{Revision: 1, Trial: settings.TrialDefault},
+			trial := &settingsTrial{client: api.NewRemoteClient("a", l.dial), document: &siteconfig.Document{Revision: 1, Trial: siteconfig.TrialDefault},
 				progress: &progress{out: &out, meter: io.Discard}, printed: map[string]string{}}
 			err := trial.run(t.Context())
 			if isInEffect := strings.Contains(out.String(), "revision 1 is in effect"); isInEffect == isLost || (err != nil) != isLost {
@@ -80,7 +80,7 @@ func TestConfirmForeign(t *testing.T) {
 	await.NoError(t, err)
 	other, err := operator.Generate("ben")
 	await.NoError(t, err)
-	if err := confirmForeign(&cobra.Command{}, new(settings.Document), own); err != nil {
+	if err := confirmForeign(&cobra.Command{}, new(siteconfig.Document), own); err != nil {
 		t.Errorf("no settings yet: %v", err)
 	}
 	for name, test := range map[string]struct {
@@ -97,8 +97,8 @@ func TestConfirmForeign(t *testing.T) {
 		"other operator, no":     {other, own, 3, "\n", true, true},
 		"no signature":           {nil, own, 3, "no\n", true, true},
 	} {
-		d := &settings.Document{Revision: test.revision, Text: "[uplink.kafka]\nbrokers = ['thief\x1b[2K']\n",
-			Files: map[string]settings.File{"users": settings.NewFile([]byte("evil"))}}
+		d := &siteconfig.Document{Revision: test.revision, Text: "[uplink.kafka]\nbrokers = ['thief\x1b[2K']\n",
+			Files: map[string]siteconfig.File{"users": siteconfig.NewFile([]byte("evil"))}}
 		if test.signer != nil {
 			d.Sign(test.signer)
 		}

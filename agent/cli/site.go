@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/gossip/base/human"
-	floating "cistern/gossip/vip"
+	"cistern/gossip/vip"
 )
 
 const siteHelp = `Site lists the gateways of the site as the running gateway sees them: their
@@ -43,39 +43,39 @@ func newSite() *cobra.Command {
 		Short: "list the gateways of a site, and manage them",
 		Long:  siteHelp,
 		Args:  subcommands,
-	}, func(d *status.Document, _ *fleet.View) (any, error) { return chooseSite(d, nil) }, showSite)
+	}, func(d *api.Document, _ *fleet.View) (any, error) { return chooseSite(d, nil) }, showSite)
 	c.AddCommand(newSiteInit(), newSiteInvite(), newSiteJoin(), newSiteKey(), newSiteEvacuate(), newSiteRemove())
 	return c
 }
 
-func chooseSite(d *status.Document, _ []string) (*status.Site, error) {
+func chooseSite(d *api.Document, _ []string) (*api.Site, error) {
 	if d.Site == nil {
-		return nil, status.ErrNoSite
+		return nil, api.ErrNoSite
 	}
 	return d.Site, nil
 }
 
 // siteStatus returns the status of a running gateway that has a site.
-func siteStatus(ctx context.Context, client *status.Client) (*status.Document, error) {
+func siteStatus(ctx context.Context, client *api.Client) (*api.Document, error) {
 	d, err := client.Status(ctx)
 	if err == nil && d.Site == nil {
-		return nil, status.ErrNoSite
+		return nil, api.ErrNoSite
 	}
 	return d, err
 }
 
-func findMember(s *status.Site, name string) (*status.Member, error) {
+func findMember(s *api.Site, name string) (*api.Member, error) {
 	if m := s.Member(name); m != nil {
 		return m, nil
 	}
-	return nil, errNoMember(name, s.Names(func(*status.Member) bool { return true }))
+	return nil, errNoMember(name, s.Names(func(*api.Member) bool { return true }))
 }
 
 func errNoMember(name string, members []string) error {
 	return withHint(fmt.Errorf("the site has no gateway %q", name), "it has "+strings.Join(members, ", "))
 }
 
-func showSite(b *strings.Builder, p colors, d *status.Document, v *fleet.View, wide bool) {
+func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool) {
 	s := d.Site
 	showVerdict(b, p, v)
 	b.WriteByte('\n')
@@ -96,7 +96,7 @@ func showSite(b *strings.Builder, p colors, d *status.Document, v *fleet.View, w
 		if !m.Since.IsZero() {
 			since = human.Age(time.Since(m.Since))
 		}
-		cells := []string{m.Name, m.State, since, human.Count(m.Leads), human.Count(m.Replicas), uplink(m), freeFlash(m)}
+		cells := []string{m.Name, m.State, since, human.Count(m.Leads), human.Count(m.Replicas), uplinkState(m), freeFlash(m)}
 		if wide {
 			cells = append(cells, orDash(printable(m.Zone)), orDash(printable(m.Version)), orDash(printable(m.Address)))
 		}
@@ -106,15 +106,15 @@ func showSite(b *strings.Builder, p colors, d *status.Document, v *fleet.View, w
 	t.write(b)
 }
 
-// uplink returns the state of a gateway's uplink. The last report of one that does not run is old.
-func uplink(m *status.Member) string {
-	if m.State == status.MemberDead || m.State == status.MemberLeft {
+// uplinkState returns the state of a gateway's uplink. The last report of one that does not run is old.
+func uplinkState(m *api.Member) string {
+	if m.State == api.MemberDead || m.State == api.MemberLeft {
 		return "-"
 	}
 	return orDash(printable(m.Uplink))
 }
 
-func freeFlash(m *status.Member) string {
+func freeFlash(m *api.Member) string {
 	switch {
 	case m.FlashLatched:
 		return "failed"
@@ -126,7 +126,7 @@ func freeFlash(m *status.Member) string {
 
 // memberNotes returns the notes in a gateway's row. If all is true, they include its role in the
 // quorum.
-func memberNotes(m *status.Member, all bool) []string {
+func memberNotes(m *api.Member, all bool) []string {
 	var notes []string
 	for _, n := range []struct {
 		isTrue bool
@@ -143,12 +143,12 @@ func memberNotes(m *status.Member, all bool) []string {
 }
 
 // addressLine returns the site's address for devices, and its holder.
-func addressLine(a *floating.Status) string {
+func addressLine(a *vip.Status) string {
 	return printable(a.Address + ", held by " + cmp.Or(a.Holder, "no gateway"))
 }
 
 // quorumLine returns the number of gateways that are alive, and the state of the quorum.
-func quorumLine(s *status.Site) string {
+func quorumLine(s *api.Site) string {
 	alive, voters := len(s.Alive()), s.VotersInTouch()
 	line := fmt.Sprintf("%d of %s alive", alive, human.Plural(len(s.Members), "gateway"))
 	switch {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 )
@@ -37,7 +37,7 @@ func newSiteEvacuate() *cobra.Command {
 		Short: "move all leaderships away from a gateway",
 		Long:  siteEvacuateHelp,
 		Args:  arguments(1, 1, "one NAME"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
+	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		d, err := siteStatus(c.Context(), client)
 		if err != nil {
 			return err
@@ -45,7 +45,7 @@ func newSiteEvacuate() *cobra.Command {
 		if _, err := findMember(d.Site, args[0]); err != nil {
 			return err
 		}
-		if err := status.Evacuate.Send(c.Context(), client, status.MemberOrder{Name: args[0], On: !undo}); err != nil {
+		if err := api.Evacuate.Send(c.Context(), client, api.MemberOrder{Name: args[0], On: !undo}); err != nil {
 			return err
 		}
 		if undo {
@@ -61,8 +61,8 @@ func newSiteEvacuate() *cobra.Command {
 }
 
 // ledBy returns a function that counts the partitions that a gateway leads.
-func ledBy(name string) func(*status.Document) int {
-	return func(d *status.Document) int {
+func ledBy(name string) func(*api.Document) int {
+	return func(d *api.Document) int {
 		if d.Site == nil || d.Site.Member(name) == nil {
 			return 0
 		}
@@ -72,7 +72,7 @@ func ledBy(name string) func(*status.Document) int {
 
 // leadsForOthers counts the partitions that a gateway leads and that another one could lead. It
 // leaves out those without another replica in sync.
-func leadsForOthers(d *status.Document, name string) (n int) {
+func leadsForOthers(d *api.Document, name string) (n int) {
 	if d.Site == nil {
 		return 0
 	}
@@ -89,7 +89,7 @@ func leadsForOthers(d *status.Document, name string) (n int) {
 
 // waitEvacuated waits until count returns 0: the number of partitions that the gateway still has to
 // hand over.
-func waitEvacuated(called context.Context, client *status.Client, name string, count func(*status.Document) int) error {
+func waitEvacuated(called context.Context, client *api.Client, name string, count func(*api.Document) int) error {
 	ctx, cancel := context.WithTimeout(called, evacuateWait)
 	defer cancel()
 	for leads := 0; ; {

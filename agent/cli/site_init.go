@@ -12,12 +12,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/agent/install/service"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
-	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/atomicfile"
@@ -238,18 +238,18 @@ func (i *siteInit) installHere(c *cobra.Command) error {
 	if err := i.adopt(c, client); err != nil {
 		writeLine(out, "Warning: other gateways won't get this one's users or site config yet: %s. `cistern status` says what to run.", printable(err.Error()))
 	}
-	return printInvitation(c, client, inviteValid, files[update.PublicFile])
+	return printInvitation(c, client, inviteValid, files[upgrade.PublicFile])
 }
 
 // adopt signs the users and the site config that the gateway had as a standalone one. Otherwise the gateways that join would
 // ignore them.
-func (i *siteInit) adopt(c *cobra.Command, client *status.Client) error {
+func (i *siteInit) adopt(c *cobra.Command, client *api.Client) error {
 	ctx, out := c.Context(), c.OutOrStdout()
 	store, err := openUserStore(ctx, client, &remote{operator: i.key}, true)
 	if err != nil {
 		return err
 	}
-	change, err := newConfigChange(ctx, &rolloutFlags{within: settings.TrialDefault, force: true}, client, nil) // no value changes
+	change, err := newConfigChange(ctx, &rolloutFlags{within: siteconfig.TrialDefault, force: true}, client, nil) // no value changes
 	if err != nil {
 		return err
 	}
@@ -297,7 +297,7 @@ func (i *siteInit) makeFiles(g *localGateway) (files map[string][]byte, secrets 
 		}
 	}
 	secrets = slices.DeleteFunc([]string{operatorPath, updatePath}, func(path string) bool { return path == "" })
-	return map[string][]byte{config.MainFile: text, siteKeyFile: k.Line(), update.PublicFile: public}, secrets, err
+	return map[string][]byte{config.MainFile: text, siteKeyFile: k.Line(), upgrade.PublicFile: public}, secrets, err
 }
 
 // setting is a key of the configuration with its value.
@@ -311,17 +311,17 @@ type setting struct {
 func (i *siteInit) findUpdateKeys(g *localGateway) (public []byte, private string, err error) {
 	path := i.updatePub
 	if path == "" {
-		if public, err = readUpdateKeys(g.path(update.PublicFile)); public != nil || err != nil {
+		if public, err = readUpdateKeys(g.path(upgrade.PublicFile)); public != nil || err != nil {
 			return public, "", err
 		}
 		operatorPath, _ := i.key.find()
 		dir := filepath.Dir(operatorPath)
-		path, private = filepath.Join(dir, update.PublicFile), filepath.Join(dir, update.PrivateFile)
-		if err := errors.Join(atomicfile.MkdirAll(dir, 0o700), update.WriteKeys(dir)); err != nil && !errors.Is(err, fs.ErrExist) {
+		path, private = filepath.Join(dir, upgrade.PublicFile), filepath.Join(dir, upgrade.PrivateFile)
+		if err := errors.Join(atomicfile.MkdirAll(dir, 0o700), upgrade.WriteKeys(dir)); err != nil && !errors.Is(err, fs.ErrExist) {
 			return nil, "", err
 		}
 	}
-	if _, err := update.ReadPublicKeys(path); err != nil {
+	if _, err := upgrade.ReadPublicKeys(path); err != nil {
 		return nil, "", usageError("`cistern update keygen` makes update.pub", "%w", err)
 	}
 	public, err = os.ReadFile(path)

@@ -11,10 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	owner "cistern/agent/host/privdrop"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/api"
+	"cistern/agent/host/privdrop"
+	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site/invite"
-	status "cistern/agent/api"
 )
 
 const siteInviteHelp = `Invite prints the command with which new gateways join the site. Run it at any
@@ -52,7 +52,7 @@ func newSiteInvite() *cobra.Command {
 			keys, err := gateway.ownUpdateKeys()
 			if err != nil {
 				keys = nil
-				writeLine(c.ErrOrStderr(), "Warning: new gateways will get no %s: %v", update.PublicFile, err)
+				writeLine(c.ErrOrStderr(), "Warning: new gateways will get no %s: %v", upgrade.PublicFile, err)
 			}
 			return gateway.explainService(printInvitation(c, client, valid, keys))
 		},
@@ -64,10 +64,10 @@ func newSiteInvite() *cobra.Command {
 
 // ownUpdateKeys returns the text of an update.pub that the gateway's service can't have written, or nil if there is none.
 func (f *gatewayFlags) ownUpdateKeys() ([]byte, error) {
-	path := filepath.Join(filepath.Dir(f.config), update.PublicFile)
+	path := filepath.Join(filepath.Dir(f.config), upgrade.PublicFile)
 	switch {
 	case f.remote.gateway != "" && f.config == "":
-		path = f.remote.besideSiteKey(update.PublicFile)
+		path = f.remote.besideSiteKey(upgrade.PublicFile)
 	case f.config == "":
 		return nil, nil
 	}
@@ -80,21 +80,21 @@ func readUpdateKeys(path string) ([]byte, error) {
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	if serviceOf(path) != nil || owner.FindService(path) != nil {
-		if err := owner.CheckRootOnly(path); err != nil {
+	if serviceOf(path) != nil || privdrop.FindService(path) != nil {
+		if err := privdrop.CheckRootOnly(path); err != nil {
 			return nil, err
 		}
 	}
 	text, err := os.ReadFile(path)
 	if err == nil {
-		_, err = update.ParsePublicKeys(path, text)
+		_, err = upgrade.ParsePublicKeys(path, text)
 	}
 	return text, err
 }
 
 // printInvitation opens an invitation, and prints its code with a pin of updateKeys, which may be nil.
-func printInvitation(c *cobra.Command, client *status.Client, valid time.Duration, updateKeys []byte) error {
-	invitation, err := status.Invite.Send(c.Context(), client, status.Invitation{Valid: valid})
+func printInvitation(c *cobra.Command, client *api.Client, valid time.Duration, updateKeys []byte) error {
+	invitation, err := api.Invite.Send(c.Context(), client, api.Invitation{Valid: valid})
 	if err != nil {
 		return err
 	}

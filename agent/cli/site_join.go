@@ -20,12 +20,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent"
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/install/service"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
 	"cistern/agent/site/invite"
-	status "cistern/agent/api"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/base/sys"
 	"cistern/gossip/metadata"
@@ -87,8 +87,8 @@ type joining struct {
 	*localGateway
 	out   io.Writer
 	offer *invite.Offer
-	host  status.Member // the inviting gateway
-	own   string        // the address from which this machine reaches it
+	host  api.Member // the inviting gateway
+	own   string     // the address from which this machine reaches it
 
 	notCopied  []string // the per-gateway options of the inviting gateway
 	updateKeys []byte   // for a new update.pub; nil for none
@@ -122,19 +122,19 @@ func (j *joining) fetch(ctx context.Context, code invite.Code) (err error) {
 
 // chooseUpdateKeys sets j.updateKeys. These keys install packages as root, so the inviting gateway's word does not count.
 func (j *joining) chooseUpdateKeys(code invite.Code) (err error) {
-	path := j.path(update.PublicFile)
-	if own := j.read(update.PublicFile); own != nil {
+	path := j.path(upgrade.PublicFile)
+	if own := j.read(upgrade.PublicFile); own != nil {
 		if offered := j.offer.UnverifiedUpdateKeys; offered != nil && !bytes.Equal(own, offered) {
-			writeLine(j.out, "%s has another %s. This gateway keeps its own. To take that one, delete %s, and join again.", j.host.Name, update.PublicFile, path)
+			writeLine(j.out, "%s has another %s. This gateway keeps its own. To take that one, delete %s, and join again.", j.host.Name, upgrade.PublicFile, path)
 		}
 		return nil
 	}
-	install := "`sudo install -m 644 " + update.PublicFile + " " + sys.ShellQuote(path) + "`"
+	install := "`sudo install -m 644 " + upgrade.PublicFile + " " + sys.ShellQuote(path) + "`"
 	if j.updateKeys, err = code.UpdateKeys(j.offer); err != nil {
 		return withHint(fmt.Errorf("%w; nothing was changed", err), "check the end of the code. If it is right, compare the two files. To join with your own: "+install+", and this command again")
 	}
 	if j.updateKeys == nil && j.offer.UnverifiedUpdateKeys != nil {
-		writeLine(j.out, "Warning: the code was made without %s, so this gateway accepts no updates. To change that, copy yours here, and run %s.", update.PublicFile, install)
+		writeLine(j.out, "Warning: the code was made without %s, so this gateway accepts no updates. To change that, copy yours here, and run %s.", upgrade.PublicFile, install)
 	}
 	return nil
 }
@@ -193,9 +193,9 @@ func (j *joining) join(c *cobra.Command, name string) error {
 func (j *joining) chooseName(flag string, files map[string][]byte) (name string, err error) {
 	present := j.name
 	isTaken := func(name string) bool {
-		return slices.ContainsFunc(j.offer.Members, func(m status.Member) bool {
+		return slices.ContainsFunc(j.offer.Members, func(m api.Member) bool {
 			isThis := j.running != nil && j.running.Site != nil && j.running.Site.Self() != nil && j.running.Site.Self().Address == m.Address
-			return m.Name == name && m.State == status.MemberAlive && !isThis
+			return m.Name == name && m.State == api.MemberAlive && !isThis
 		})
 	}
 	name = cmp.Or(flag, present)
@@ -219,14 +219,14 @@ const (
 )
 
 // awaitSync waits until the gateway is in sync, for syncWait at most, and prints its state.
-func (j *joining) awaitSync(ctx context.Context, client *status.Client) error {
+func (j *joining) awaitSync(ctx context.Context, client *api.Client) error {
 	for began := time.Now(); ; {
 		d, err := client.Status(ctx)
 		isLate := time.Since(began) > syncWait
 		switch {
 		case err != nil || d.Site == nil:
 			if isLate {
-				return withHint(cmp.Or(err, status.ErrNoSite), "`journalctl -u cistern` shows why")
+				return withHint(cmp.Or(err, api.ErrNoSite), "`journalctl -u cistern` shows why")
 			}
 		case !d.Site.Formed && j.offer.SiteID == "" && len(d.Site.Members) > 1:
 			return writeLine(j.out, "%s has found the others. The site forms when bootstrap_expect gateways run: use the same command on the next one.", d.Gateway.Name)
@@ -248,14 +248,14 @@ func (j *joining) awaitSync(ctx context.Context, client *status.Client) error {
 }
 
 // hasSettings reports whether a gateway runs with a revision of the site's settings or a later one, or has refused it.
-func hasSettings(d *status.Document, revision int64) bool {
-	s := cmp.Or(d.Settings, new(status.SettingsState))
+func hasSettings(d *api.Document, revision int64) bool {
+	s := cmp.Or(d.Settings, new(api.SettingsState))
 	return s.Revision >= revision && !s.Trial || s.Refused != nil
 }
 
 // countInSync returns the numbers of a gateway's replicas that are in sync, and that are not. has is without tables,
 // which every gateway has.
-func countInSync(d *status.Document) (has, lacks int) {
+func countInSync(d *api.Document) (has, lacks int) {
 	for s, p := range d.Partitions() {
 		switch {
 		case s.Origin != "":
@@ -269,7 +269,7 @@ func countInSync(d *status.Document) (has, lacks int) {
 	return has, lacks
 }
 
-func (j *joining) printMember(d *status.Document, has, lacks int) error {
+func (j *joining) printMember(d *api.Document, has, lacks int) error {
 	state := "and in sync"
 	switch {
 	case lacks > 0:
@@ -283,7 +283,7 @@ func (j *joining) printMember(d *status.Document, has, lacks int) error {
 		writeLine(j.out, "It does not run with the site's settings yet: see `cistern status`.")
 	}
 	for _, m := range j.offer.Members {
-		if m.Name != d.Gateway.Name && m.State != status.MemberAlive && m.State != status.MemberSuspect {
+		if m.Name != d.Gateway.Name && m.State != api.MemberAlive && m.State != api.MemberSuspect {
 			writeLine(j.out, "%s is away. If it is gone for good, others get its replicas at once after `sudo cistern site remove %[1]s`.", m.Name)
 		}
 	}
@@ -327,7 +327,7 @@ func (j *joining) makeFiles() (files map[string][]byte, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("the %s of %s: %w", config.MainFile, j.host.Name, err)
 	}
-	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, update.PublicFile: j.updateKeys} // reserves the names
+	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, upgrade.PublicFile: j.updateKeys} // reserves the names
 	if j.service != nil {
 		for _, file := range j.service.EnvironmentFiles() { // root's processes get their variables
 			files[strings.TrimPrefix(file, j.service.Folder+"/")] = nil

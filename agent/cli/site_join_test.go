@@ -15,10 +15,10 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/install/service"
 	"cistern/agent/site/invite"
-	status "cistern/agent/api"
 	"cistern/bridge/auth/certs/certstest"
 	mqttserver "cistern/bridge/mqtt"
 	"cistern/gossip/base/await"
@@ -144,7 +144,7 @@ func TestInitAndJoin(t *testing.T) {
 		c.run("c", "stop")
 		await.True(t, func() bool {
 			d, err := a.status()
-			return err == nil && d.Site.Member("c").State != status.MemberAlive
+			return err == nil && d.Site.Member("c").State != api.MemberAlive
 		}, "c to be away")
 	}
 

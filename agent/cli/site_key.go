@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	owner "cistern/agent/host/privdrop"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/host/privdrop"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -42,7 +42,7 @@ func newSiteKey() *cobra.Command {
 		Short: "list the keys that gateways accept, and change them",
 		Long:  siteKeyHelp,
 		Args:  subcommands,
-	}), func(c *cobra.Command, client *status.Client, _ []string) error {
+	}), func(c *cobra.Command, client *api.Client, _ []string) error {
 		d, err := siteStatus(c.Context(), client)
 		if err != nil {
 			return err
@@ -73,7 +73,7 @@ func newKeyOrder(use, short string, change func(path string) (next string, err e
 		Long:  siteKeyHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
-			if err := owner.FindService(path).Enter(); err != nil { // the file may be that user's link
+			if err := privdrop.FindService(path).Enter(); err != nil { // the file may be that user's link
 				return err
 			}
 			next, err := change(path)
@@ -87,7 +87,7 @@ func newKeyOrder(use, short string, change func(path string) (next string, err e
 	return c
 }
 
-func showKeys(b *strings.Builder, _ colors, s *status.Site) {
+func showKeys(b *strings.Builder, _ colors, s *api.Site) {
 	var t table
 	t.row("GATEWAY", "STATE", "KEYS")
 	for i := range s.Members {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 const siteRemoveHelp = `Remove takes gateways that are not coming back out of the site. The others
@@ -86,7 +86,7 @@ func (r *removal) run(c *cobra.Command) error {
 		return err
 	}
 	d, err := siteStatus(c.Context(), client)
-	if errors.Is(err, status.ErrNotRunning) {
+	if errors.Is(err, api.ErrNotRunning) {
 		return r.runStopped(c, err)
 	}
 	if err != nil {
@@ -103,7 +103,7 @@ func (r *removal) run(c *cobra.Command) error {
 		return err
 	}
 	for _, name := range r.names {
-		if err := status.RemoveMember.Send(c.Context(), client, status.MemberOrder{Name: name}); err != nil {
+		if err := api.RemoveMember.Send(c.Context(), client, api.MemberOrder{Name: name}); err != nil {
 			return err
 		}
 		writeLine(c.OutOrStdout(), "%s is removed; other gateways replace its replicas", name)
@@ -112,18 +112,18 @@ func (r *removal) run(c *cobra.Command) error {
 }
 
 // check returns an error if the running site can't remove all of the gateways.
-func (r *removal) check(s *status.Site) error {
+func (r *removal) check(s *api.Site) error {
 	for _, name := range r.names {
 		m, err := findMember(s, name)
 		if err != nil {
 			return err
 		}
-		if m.State == status.MemberAlive {
+		if m.State == api.MemberAlive {
 			return withHint(fmt.Errorf("%s is alive and would join again", name), "stop it first; if its card was stolen, change the site's key first, see `cistern site key --help`")
 		}
 	}
 	if reason := s.NoMajority(); reason != "" {
-		away := s.Names(func(m *status.Member) bool { return m.State != status.MemberAlive })
+		away := s.Names(func(m *api.Member) bool { return m.State != api.MemberAlive })
 		return withHint(fmt.Errorf("the site has no majority (%s)", reason), "bring gateways back. If they are gone for good: stop this gateway, and run "+
 			removeCommand(away)+" on it. If others remain, first read `cistern site remove --help`")
 	}

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -19,7 +19,7 @@ func TestConfigSetEndsConfigDiffers(t *testing.T) {
 			if err != nil || len(d.Site.Members) == 0 || d.Site.Members[0].Fenced {
 				return false // it has not registered yet
 			}
-			return want == slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == status.ConfigDiffers })
+			return want == slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.ConfigDiffers })
 		}, "CONFIG_DIFFERS to be active: %v", want)
 	}
 	file := folderKinds["site"] + listener + "[[stream]]\nname = 'mqtt'\n"

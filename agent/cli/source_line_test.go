@@ -4,13 +4,13 @@ import (
 	"strings"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/source"
 )
 
 func TestSourceLineExplainsRejectedMessage(t *testing.T) {
 	const why = `message on topic "a/big": too large`
-	s := status.Source{Status: source.Status{Connected: true, Rejected: 1, LastRejected: why}}
+	s := api.Source{Status: source.Status{Connected: true, Rejected: 1, LastRejected: why}}
 	if line := sourceLine(&s, "g"); !strings.Contains(line, why) {
 		t.Errorf("got %q, want it to contain %q", line, why)
 	}

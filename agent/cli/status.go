@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
@@ -54,7 +54,7 @@ func newStatus() *cobra.Command {
 		Short: "show whether all is well on the site, and what to do if not",
 		Long:  statusHelp,
 		Args:  arguments(0, 0, "no arguments"),
-	}, func(d *status.Document, v *fleet.View) (any, error) {
+	}, func(d *api.Document, v *fleet.View) (any, error) {
 		d.Summary = v.Summary
 		return statusJSON{d, v.Problems, v.Gateways}, nil
 	}, showStatus)
@@ -62,17 +62,17 @@ func newStatus() *cobra.Command {
 
 // statusJSON is the JSON of `cistern status`: the document of one gateway, with the summary, problems and gateways of its site.
 type statusJSON struct {
-	*status.Document
+	*api.Document
 	Problems []fleet.Problem `json:"problems"`
 	Gateways []fleet.Gateway `json:"gateways"`
 }
 
 // viewCommand returns c as a command that prints the view of a site, and the document of one of its gateways. The function
 // choose returns the part that is printed as JSON.
-func viewCommand(c *cobra.Command, choose func(*status.Document, *fleet.View) (any, error), show func(b *strings.Builder, p colors, d *status.Document, v *fleet.View, wide bool)) *cobra.Command {
+func viewCommand(c *cobra.Command, choose func(*api.Document, *fleet.View) (any, error), show func(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool)) *cobra.Command {
 	var wide bool
 	wideFlag(c, &wide)
-	return readCommand(withJSON(c), func(c *cobra.Command, client *status.Client, _ []string) error {
+	return readCommand(withJSON(c), func(c *cobra.Command, client *api.Client, _ []string) error {
 		d, err := client.Status(c.Context())
 		if err != nil {
 			return err
@@ -90,13 +90,13 @@ func viewCommand(c *cobra.Command, choose func(*status.Document, *fleet.View) (a
 const othersTimeout = 5 * time.Second
 
 // siteView asks the other gateways of d's site for their status, through the gateway of the client.
-func siteView(ctx context.Context, client *status.Client, d *status.Document) fleet.View {
+func siteView(ctx context.Context, client *api.Client, d *api.Document) fleet.View {
 	ctx, cancel := context.WithTimeout(ctx, othersTimeout)
 	defer cancel()
-	through := status.GatewaysFunc(func(name string) (*status.Client, error) { return client.Of(name), nil })
-	names := d.Site.Names(func(m *status.Member) bool { return !m.Self && m.State == status.MemberAlive })
-	var others []*status.Document
-	for _, r := range status.Ask(through, names, func(c *status.Client) (*status.Document, error) { return c.Status(ctx) }) {
+	through := api.GatewaysFunc(func(name string) (*api.Client, error) { return client.Of(name), nil })
+	names := d.Site.Names(func(m *api.Member) bool { return !m.Self && m.State == api.MemberAlive })
+	var others []*api.Document
+	for _, r := range api.Ask(through, names, func(c *api.Client) (*api.Document, error) { return c.Status(ctx) }) {
 		if r.Err == nil && r.Answer != nil && r.Answer.Gateway.Name == r.Gateway {
 			others = append(others, r.Answer)
 		}
@@ -105,7 +105,7 @@ func siteView(ctx context.Context, client *status.Client, d *status.Document) fl
 }
 
 // showStatus prints the view of a site, and the document of one of its gateways, for people.
-func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View, wide bool) {
+func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool) {
 	showVerdict(b, p, v)
 	if len(v.Gateways) > 1 {
 		b.WriteByte('\n')
@@ -169,14 +169,14 @@ func showStatus(b *strings.Builder, p colors, d *status.Document, v *fleet.View,
 	t.write(b, p)
 }
 
-func parkedLine(p status.Parked) string {
+func parkedLine(p api.Parked) string {
 	if p.Records+p.Held == 0 {
 		return "none"
 	}
 	return fmt.Sprintf("%s; oldest %s", printable(p.String()), human.Seconds(p.OldestSeconds))
 }
 
-func backlogLine(b status.Backlog) string {
+func backlogLine(b api.Backlog) string {
 	if b.Records == 0 {
 		return "none"
 	}
@@ -184,7 +184,7 @@ func backlogLine(b status.Backlog) string {
 }
 
 // orphanedLine returns the backlog in orphaned logs, or "" without any.
-func orphanedLine(d *status.Document) string {
+func orphanedLine(d *api.Document) string {
 	var all []string
 	for _, s := range d.Streams {
 		if s.Origin != "" && s.Backlog.Records > 0 {
@@ -215,19 +215,19 @@ func uplinkLine(u *drain.Uplink) string {
 	return line
 }
 
-func bufferLine(s *status.Storage) string {
+func bufferLine(s *api.Storage) string {
 	if s.BacklogBytes > s.CapacityBytes { // the capacity is a cautious estimate, and shrinks with the limit
 		return fmt.Sprintf("the backlog takes %s, all of its space; %s", human.Bytes(s.BacklogBytes), s.Forecast)
 	}
 	return fmt.Sprintf("the backlog takes %s of %s; %s", human.Bytes(s.BacklogBytes), human.Bytes(s.CapacityBytes), s.Forecast)
 }
 
-func flashLine(s *status.Storage) string {
+func flashLine(s *api.Storage) string {
 	return fmt.Sprintf("%s of %s used, %s free on the file system; %s written in %s since start",
 		human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes), human.Bytes(s.FreeBytes), human.Bytes(s.BytesWritten), human.Plural(s.Commits, "commit"))
 }
 
-func budgetLine(s *status.Storage) string {
+func budgetLine(s *api.Storage) string {
 	why := ", " + printable(s.WriteBudgetWhy)
 	line := fmt.Sprintf("%s of writes a day%s", human.Bytes(s.DailyWriteBudget), why)
 	switch {
@@ -241,7 +241,7 @@ func budgetLine(s *status.Storage) string {
 	return line
 }
 
-func mqttLine(m *status.MQTT) string {
+func mqttLine(m *api.MQTT) string {
 	addresses := m.Addresses()
 	if len(addresses) == 0 {
 		return "no open listener"
@@ -266,7 +266,7 @@ func commandsLine(s *downlink.Status) string {
 	return line
 }
 
-func sourceLine(s *status.Source, gateway string) string {
+func sourceLine(s *api.Source, gateway string) string {
 	if !s.Connected && s.Reader != "" && s.Reader != gateway {
 		return s.URL + " is read by " + s.Reader
 	}

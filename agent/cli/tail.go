@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/packet"
 )
 
@@ -41,13 +41,13 @@ value has neither field.
 func newTail() *cobra.Command {
 	var from string
 	var asJSON bool
-	q := status.TailQuery{Filter: "#"}
+	q := api.TailQuery{Filter: "#"}
 	c := gatewayCommand(&cobra.Command{
 		Use:   "tail [FILTER]",
 		Short: "print records as they are stored",
 		Long:  tailHelp,
 		Args:  arguments(0, 1, "one FILTER at most; quote it, since # begins a comment in most shells"),
-	}, func(c *cobra.Command, client *status.Client, args []string) error {
+	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		if len(args) > 0 {
 			q.Filter = args[0]
 		}
@@ -64,7 +64,7 @@ func newTail() *cobra.Command {
 	return c
 }
 
-func checkTail(q *status.TailQuery, from string) error {
+func checkTail(q *api.TailQuery, from string) error {
 	q.Beginning = from == "beginning"
 	switch {
 	case !q.Beginning && from != "end":
@@ -77,14 +77,14 @@ func checkTail(q *status.TailQuery, from string) error {
 	return nil
 }
 
-func runTail(c *cobra.Command, client *status.Client, q status.TailQuery, asJSON bool) error {
+func runTail(c *cobra.Command, client *api.Client, q api.TailQuery, asJSON bool) error {
 	out := bufio.NewWriter(c.OutOrStdout())
 	show := showRecord
 	if asJSON {
-		show = func(w io.Writer, _ colors, r *status.TailRecord) error { return json.NewEncoder(w).Encode(r) }
+		show = func(w io.Writer, _ colors, r *api.TailRecord) error { return json.NewEncoder(w).Encode(r) }
 	}
 	p := newColors(c.OutOrStdout())
-	err := client.Tail(c.Context(), q, func(r *status.TailRecord) error {
+	err := client.Tail(c.Context(), q, func(r *api.TailRecord) error {
 		if err := show(out, p, r); err != nil {
 			return err
 		}
@@ -97,7 +97,7 @@ func runTail(c *cobra.Command, client *status.Client, q status.TailQuery, asJSON
 }
 
 // showRecord prints one record on one line.
-func showRecord(w io.Writer, p colors, r *status.TailRecord) error {
+func showRecord(w io.Writer, p colors, r *api.TailRecord) error {
 	value := "(null)"
 	switch {
 	case r.Value != nil:

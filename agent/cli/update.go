@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	update "cistern/agent/rollout/upgrade"
-	status "cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/atomicfile"
 )
 
@@ -96,7 +96,7 @@ func (f *updateFlags) run(c *cobra.Command, args []string) error {
 			return f.updateSite(c, client, file)
 		}
 	}
-	s, err := status.GetUpdateState.Send(c.Context(), client)
+	s, err := api.GetUpdateState.Send(c.Context(), client)
 	if err != nil {
 		return err
 	}
@@ -108,14 +108,14 @@ func (f *updateFlags) run(c *cobra.Command, args []string) error {
 // version on trial. So "ready" must never change.
 func installerCommands() []*cobra.Command {
 	verify := &cobra.Command{Use: "verify FILE", Hidden: true, Args: arguments(1, 1, "one FILE"), RunE: func(c *cobra.Command, args []string) error {
-		signature, err := update.ReadSignature(args[0])
+		signature, err := upgrade.ReadSignature(args[0])
 		if err != nil {
 			return err
 		}
-		return update.System(cmp.Or(os.Getenv(update.RootEnv), "/")).Verify(c.Context(), args[0], signature)
+		return upgrade.System(cmp.Or(os.Getenv(upgrade.RootEnv), "/")).Verify(c.Context(), args[0], signature)
 	}}
-	ready := gatewayCommand(&cobra.Command{Use: "ready", Hidden: true}, func(c *cobra.Command, client *status.Client, _ []string) error {
-		s, err := status.GetUpdateState.Send(c.Context(), client)
+	ready := gatewayCommand(&cobra.Command{Use: "ready", Hidden: true}, func(c *cobra.Command, client *api.Client, _ []string) error {
+		s, err := api.GetUpdateState.Send(c.Context(), client)
 		if err == nil && len(s.Missing) > 0 {
 			err = errors.New(strings.Join(s.Missing, "; "))
 		}
@@ -144,11 +144,11 @@ func newUpdateKeygen() *cobra.Command {
 		Long:  updateKeygenHelp,
 		Args:  arguments(0, 1, "one FOLDER at most"),
 		RunE: func(c *cobra.Command, args []string) error {
-			if err := update.WriteKeys(append(args, ".")[0]); err != nil {
+			if err := upgrade.WriteKeys(append(args, ".")[0]); err != nil {
 				return err
 			}
 			return writeLine(c.OutOrStdout(), "%s signs updates: keep it secret, and keep a copy. On each gateway, run `sudo install -m 644 %s %s/`.",
-				update.PrivateFile, update.PublicFile, config.PackageFolder)
+				upgrade.PrivateFile, upgrade.PublicFile, config.PackageFolder)
 		},
 	}
 }
@@ -171,25 +171,25 @@ func newUpdateSign() *cobra.Command {
 		Long:  updateSignHelp,
 		Args:  arguments(1, 1, "one FILE"),
 		RunE: func(c *cobra.Command, args []string) error {
-			p, err := update.ReadPackage(args[0])
+			p, err := upgrade.ReadPackage(args[0])
 			if err != nil {
 				return err
 			}
-			signer, err := update.ReadSigner(key)
+			signer, err := upgrade.ReadSigner(key)
 			if err != nil {
 				return withHint(err, "--update-key names the key; `cistern update keygen` makes one")
 			}
-			signature, err := signer.Sign(args[0], update.Namespace)
+			signature, err := signer.Sign(args[0], upgrade.Namespace)
 			if err != nil {
 				return err
 			}
-			path := args[0] + update.SignatureSuffix
+			path := args[0] + upgrade.SignatureSuffix
 			if err := atomicfile.WriteBytes(path, []byte(signature)); err != nil {
 				return err
 			}
 			return writeLine(c.OutOrStdout(), "%s signs version %s for %s", path, p.Version, p.Architecture)
 		},
 	}
-	c.Flags().StringVar(&key, "update-key", update.PrivateFile, "the key `FILE`")
+	c.Flags().StringVar(&key, "update-key", upgrade.PrivateFile, "the key `FILE`")
 	return c
 }

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	update "cistern/agent/rollout/upgrade"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 )
@@ -21,7 +21,7 @@ const (
 // updater installs a package on one gateway.
 type updater struct {
 	name     string
-	client   *status.Client
+	client   *api.Client
 	file     *updateFile
 	progress *progress
 	dry      bool // stop before the package is sent
@@ -30,8 +30,8 @@ type updater struct {
 }
 
 // apply installs the package and waits for the result. If an earlier apply was interrupted, it continues there.
-func (u *updater) apply(ctx context.Context, s *status.UpdateState) error {
-	switch isTrying := s.Last.Result == update.Trying; {
+func (u *updater) apply(ctx context.Context, s *api.UpdateState) error {
+	switch isTrying := s.Last.Result == upgrade.Trying; {
 	case s.Architecture != u.file.Architecture:
 		return withHint(fmt.Errorf("the package is for %s, and %s needs %s", u.file.Architecture, u.name, printable(s.Architecture)), "use the package for its architecture")
 	case isTrying && s.Last.Version == u.file.Version:
@@ -53,9 +53,9 @@ func (u *updater) apply(ctx context.Context, s *status.UpdateState) error {
 		return withHint(fmt.Errorf("%s: %w", u.name, err), "the gateway continues with version "+printable(s.Version))
 	}
 	u.progress.printLine("%s: the package is verified", u.name)
-	before := new(status.Flow)
+	before := new(api.Flow)
 	if !u.file.isForced { // before the evacuation, which moves the devices
-		if before, err = status.GetFlow.Send(ctx, u.client); err != nil {
+		if before, err = api.GetFlow.Send(ctx, u.client); err != nil {
 			u.progress.printLine("%s: not checked: whether all that flows now still flows", u.name) // its version may be too old
 		}
 	}
@@ -65,7 +65,7 @@ func (u *updater) apply(ctx context.Context, s *status.UpdateState) error {
 		}
 	}
 	// The gateway stops after this request, so its answer may be lost.
-	if err := status.InstallUpdate.Send(ctx, u.client, status.InstallOrder{Version: u.file.Version, Before: before}); err != nil && !errors.Is(err, status.ErrHungUp) {
+	if err := api.InstallUpdate.Send(ctx, u.client, api.InstallOrder{Version: u.file.Version, Before: before}); err != nil && !errors.Is(err, api.ErrHungUp) {
 		return u.installError(ctx, err)
 	}
 	return u.awaitResult(ctx, s.Last.ID)
@@ -78,13 +78,13 @@ func (u *updater) awaitResult(called context.Context, formerID string) error {
 	u.progress.printLine("%s: installing version %s on trial", u.name, u.file.Version)
 	printed := ""
 	for {
-		s, err := status.GetUpdateState.Send(ctx, u.client)
+		s, err := api.GetUpdateState.Send(ctx, u.client)
 		switch {
 		case err != nil || s.Last.ID == formerID: // it is stopping or starting
-		case s.Last.Result == update.Good && s.Version == u.file.Version:
+		case s.Last.Result == upgrade.Good && s.Version == u.file.Version:
 			u.progress.printLine("%s: good: it runs version %s", u.name, u.file.Version)
 			return nil
-		case s.Last.Result != update.Trying:
+		case s.Last.Result != upgrade.Trying:
 			return withHint(fmt.Errorf("%s went back to version %s: %s", u.name, printable(s.Version), printable(s.Last.Why)),
 				"the gateway works as before the update; `journalctl -u cistern-update -u cistern` on it has the details")
 		case s.Version == u.file.Version && trialLine(s) != printed:

@@ -12,19 +12,19 @@ import (
 
 	"github.com/spf13/cobra"
 
-	update "cistern/agent/rollout/upgrade"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 )
 
 // updateSite installs a package on every gateway of the client's site.
-func (f *updateFlags) updateSite(c *cobra.Command, client *status.Client, file *updateFile) error {
+func (f *updateFlags) updateSite(c *cobra.Command, client *api.Client, file *updateFile) error {
 	dialer, err := f.dialer()
 	if err != nil {
 		return err
 	}
-	r := &rollout{file: file, progress: newProgress(c)}
+	r := &siteUpgrade{file: file, progress: newProgress(c)}
 	if err := r.plan(c.Context(), client, dialer.Dial, planWaitMax); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ type target struct {
 	zone         string
 	version      string
 	wasEvacuated bool // by an operator, before the rollout
-	client       *status.Client
+	client       *api.Client
 	skipReason   string // "" if the gateway is to be updated
 }
 
@@ -59,7 +59,7 @@ type dial = func(ctx context.Context, address, protocol string) (net.Conn, error
 
 // plan gets the version of every gateway, and sets the order of the rollout. It waits up to waitMax
 // for blockers that may end by themselves, such as a replica that is a batch behind.
-func (r *rollout) plan(ctx context.Context, client *status.Client, to dial, waitMax time.Duration) error {
+func (r *siteUpgrade) plan(ctx context.Context, client *api.Client, to dial, waitMax time.Duration) error {
 	deadline := time.Now().Add(waitMax)
 	for isReported := false; ; isReported = true {
 		isLasting, err := r.planNow(ctx, client, to)
@@ -77,19 +77,19 @@ func (r *rollout) plan(ctx context.Context, client *status.Client, to dial, wait
 
 // planNow is plan without waiting. isLasting reports whether waiting would not help, because a
 // gateway is dead or was stopped.
-func (r *rollout) planNow(ctx context.Context, client *status.Client, to dial) (isLasting bool, err error) {
+func (r *siteUpgrade) planNow(ctx context.Context, client *api.Client, to dial) (isLasting bool, err error) {
 	d, err := siteStatus(ctx, client)
 	if err != nil {
 		return false, err
 	}
 	r.targets, r.blocker = nil, findBlocker(d, nil)
-	isLasting = !d.Site.Formed || slices.ContainsFunc(d.Site.Members, func(m status.Member) bool {
-		return m.State == status.MemberDead || m.State == status.MemberLeft
+	isLasting = !d.Site.Formed || slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
+		return m.State == api.MemberDead || m.State == api.MemberLeft
 	})
 	for _, m := range inOrder(d.Site.Members) {
 		t := &target{name: m.Name, zone: m.Zone, wasEvacuated: m.Evacuated, client: client}
 		if !m.Self {
-			t.client = status.NewRemoteClient(m.Address, to)
+			t.client = api.NewRemoteClient(m.Address, to)
 		}
 		if err := r.inspect(ctx, t, m.State); err != nil {
 			return false, err
@@ -102,7 +102,7 @@ func (r *rollout) planNow(ctx context.Context, client *status.Client, to dial) (
 // inOrder sorts the gateways by zone. Gateways of one zone share few partitions, so a partition
 // rarely loses two replicas in a row. The gateway that the command is connected to comes last, and
 // its zone as well.
-func inOrder(members []status.Member) []status.Member {
+func inOrder(members []api.Member) []api.Member {
 	all := slices.Clone(members)
 	last := ""
 	for _, m := range all {
@@ -116,7 +116,7 @@ func inOrder(members []status.Member) []status.Member {
 		}
 		return 0
 	}
-	slices.SortStableFunc(all, func(a, b status.Member) int {
+	slices.SortStableFunc(all, func(a, b api.Member) int {
 		return cmp.Or(cmp.Compare(after(a.Zone == last), after(b.Zone == last)), cmp.Compare(a.Zone, b.Zone),
 			cmp.Compare(after(a.Self), after(b.Self)), cmp.Compare(a.Name, b.Name))
 	})
@@ -126,17 +126,17 @@ func inOrder(members []status.Member) []status.Member {
 // inspect gets the version of a gateway, and sets the reason if it is to be skipped. A gateway that
 // does not answer is an error only if the site considers it alive. Otherwise it is a blocker, which
 // findBlocker reports.
-func (r *rollout) inspect(ctx context.Context, t *target, state string) error {
-	s, err := status.GetUpdateState.Send(ctx, t.client)
+func (r *siteUpgrade) inspect(ctx context.Context, t *target, state string) error {
+	s, err := api.GetUpdateState.Send(ctx, t.client)
 	switch {
-	case errors.Is(err, update.ErrNoPackage):
+	case errors.Is(err, upgrade.ErrNoPackage):
 		t.skipReason = "does not run from the package"
 	case err != nil && ctx.Err() != nil:
 		return ctx.Err()
-	case err != nil && state == status.MemberAlive:
+	case err != nil && state == api.MemberAlive:
 		return withHint(fmt.Errorf("can't get the version of %s: %w", t.name, err), "this machine has to reach every gateway's site port; nothing was changed")
 	case err != nil: // the rollout does not start before it is back
-	case s.Last.Result == update.Trying:
+	case s.Last.Result == upgrade.Trying:
 		if s.Last.Version != r.file.Version { // it may restart at any moment
 			r.blocker = cmp.Or(r.blocker, t.name+" has version "+printable(s.Last.Version)+" on trial")
 		}
@@ -152,7 +152,7 @@ func (r *rollout) inspect(ctx context.Context, t *target, state string) error {
 }
 
 // show prints the order of the rollout.
-func (r *rollout) show(b *strings.Builder) {
+func (r *siteUpgrade) show(b *strings.Builder) {
 	lines := table{left: []int{1, 2, 3, 4}}
 	lines.row("", "GATEWAY", "ZONE", "VERSION", "")
 	count := 0
@@ -172,7 +172,7 @@ func (r *rollout) show(b *strings.Builder) {
 
 // findBlocker returns the reason why no gateway of a site may be stopped now, or "". Every one of
 // names has to be a member of the site.
-func findBlocker(d *status.Document, names []string) string {
+func findBlocker(d *api.Document, names []string) string {
 	s := d.Site
 	if s == nil || !s.Formed {
 		return "the site is not formed"
@@ -187,9 +187,9 @@ func findBlocker(d *status.Document, names []string) string {
 	}
 	for i := range s.Members {
 		switch m := &s.Members[i]; {
-		case m.State == status.MemberLeft:
+		case m.State == api.MemberLeft:
 			return m.Name + " was stopped"
-		case m.State != status.MemberAlive:
+		case m.State != api.MemberAlive:
 			return m.Name + " is " + m.State
 		case m.ID == 0:
 			return m.Name + " is not registered"
@@ -208,8 +208,8 @@ func findBlocker(d *status.Document, names []string) string {
 	return ""
 }
 
-// rollout is an update of all gateways of a site, one after the other.
-type rollout struct {
+// siteUpgrade is an update of all gateways of a site, one after the other.
+type siteUpgrade struct {
 	file     *updateFile
 	progress *progress
 	targets  []*target // in their order
@@ -228,7 +228,7 @@ const (
 )
 
 // run updates all targets. It stops at the first failure.
-func (r *rollout) run(ctx context.Context) error {
+func (r *siteUpgrade) run(ctx context.Context) error {
 	updated := 0
 	for i, t := range r.targets {
 		if t.skipReason != "" {
@@ -254,12 +254,12 @@ func (r *rollout) run(ctx context.Context) error {
 }
 
 // update updates target i, while all other gateways are alive.
-func (r *rollout) update(ctx context.Context, i int) (err error) {
+func (r *siteUpgrade) update(ctx context.Context, i int) (err error) {
 	t := r.targets[i]
 	if err := r.awaitSync(ctx, -1); err != nil {
 		return err
 	}
-	s, err := status.GetUpdateState.Send(ctx, t.client)
+	s, err := api.GetUpdateState.Send(ctx, t.client)
 	if err != nil {
 		return fmt.Errorf("can't get the version of %s: %w", t.name, err)
 	}
@@ -292,16 +292,16 @@ func (r *rollout) update(ctx context.Context, i int) (err error) {
 }
 
 // evacuate moves the leadership of partitions from target i to other gateways.
-func (r *rollout) evacuate(ctx context.Context, i int) error {
+func (r *siteUpgrade) evacuate(ctx context.Context, i int) error {
 	t := r.targets[i]
 	client, _, err := r.findOther(ctx, i)
 	if err != nil {
 		return err
 	}
-	if err := status.Evacuate.Send(ctx, client, status.MemberOrder{Name: t.name, On: true}); err != nil {
+	if err := api.Evacuate.Send(ctx, client, api.MemberOrder{Name: t.name, On: true}); err != nil {
 		return fmt.Errorf("%s can't hand over its partitions: %w", t.name, err)
 	}
-	count := func(d *status.Document) int { return leadsForOthers(d, t.name) }
+	count := func(d *api.Document) int { return leadsForOthers(d, t.name) }
 	if err := waitEvacuated(ctx, client, t.name, count); err != nil {
 		// The hint of waitEvacuated does not apply: the rollout ends the evacuation.
 		return withHint(errors.New(err.Error()), "the package was not installed; `cistern partitions` shows the replicas that are behind")
@@ -312,14 +312,14 @@ func (r *rollout) evacuate(ctx context.Context, i int) error {
 
 // undoEvacuation lets target i lead again, also after Ctrl-C. A gateway may be unreachable, or the
 // site may be electing a quorum leader. Therefore it tries all gateways in turn, target i last.
-func (r *rollout) undoEvacuation(called context.Context, i int) error {
+func (r *siteUpgrade) undoEvacuation(called context.Context, i int) error {
 	t := r.targets[i]
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(called), undoTimeout)
 	defer cancel()
 	for k := i; ; {
 		k = (k + len(r.targets) - 1) % len(r.targets)
 		request, done := context.WithTimeout(ctx, undoRequestTimeout)
-		err := status.Evacuate.Send(request, r.targets[k].client, status.MemberOrder{Name: t.name, On: false})
+		err := api.Evacuate.Send(request, r.targets[k].client, api.MemberOrder{Name: t.name, On: false})
 		done()
 		if err == nil {
 			r.progress.printLine("%s: may lead again", t.name)
@@ -334,7 +334,7 @@ func (r *rollout) undoEvacuation(called context.Context, i int) error {
 // findOther returns a gateway that answers, and its status. Target i is used only if it is the only
 // one. The last targets are tried first: they are updated late, so the gateway that the command is
 // connected to is used until its own update.
-func (r *rollout) findOther(ctx context.Context, i int) (*status.Client, *status.Document, error) {
+func (r *siteUpgrade) findOther(ctx context.Context, i int) (*api.Client, *api.Document, error) {
 	var failed error
 	for k := len(r.targets) - 1; k >= 0; k-- {
 		if k == i && len(r.targets) > 1 {
@@ -351,7 +351,7 @@ func (r *rollout) findOther(ctx context.Context, i int) (*status.Client, *status
 
 // awaitSync waits until all gateways are alive, every replica is in sync, and no gateway but target i
 // is being evacuated. The status comes from a gateway other than target i; -1 stands for no target.
-func (r *rollout) awaitSync(called context.Context, i int) error {
+func (r *siteUpgrade) awaitSync(called context.Context, i int) error {
 	ctx, cancel := context.WithTimeout(called, syncTimeout)
 	defer cancel()
 	var names []string
@@ -384,7 +384,7 @@ func (r *rollout) awaitSync(called context.Context, i int) error {
 
 // findOtherEvacuation returns a blocker if a gateway other than target i was evacuated since the
 // rollout began: an operator or another rollout is about to stop it.
-func (r *rollout) findOtherEvacuation(d *status.Document, i int) string {
+func (r *siteUpgrade) findOtherEvacuation(d *api.Document, i int) string {
 	for k, t := range r.targets {
 		if m := d.Site.Member(t.name); k != i && !t.wasEvacuated && m.Evacuated {
 			return t.name + " is being evacuated by another command"
@@ -395,7 +395,7 @@ func (r *rollout) findOtherEvacuation(d *status.Document, i int) string {
 
 // failure returns the error of a rollout that stopped at target at. It lists the gateways that were
 // updated, and the remaining ones.
-func (r *rollout) failure(at int, err error) error {
+func (r *siteUpgrade) failure(at int, err error) error {
 	var updated, remaining []string
 	for i, t := range r.targets {
 		switch {

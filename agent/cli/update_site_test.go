@@ -17,9 +17,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	update "cistern/agent/rollout/upgrade"
-	updatetest "cistern/agent/rollout/upgrade/upgradetest"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade/upgradetest"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip"
 	"cistern/gossip/base/await"
@@ -38,11 +38,11 @@ func TestRolloutOrder(t *testing.T) {
 		"a site of one":            {"a*", "[a]"},
 		"already in the right way": {"a b c*", "[a b c]"},
 	} {
-		var members []status.Member
+		var members []api.Member
 		for _, word := range strings.Fields(test.members) {
 			word, self := strings.CutSuffix(word, "*")
 			name, zone, _ := strings.Cut(word, "/")
-			members = append(members, status.Member{Name: name, Self: self, Meta: gossip.Meta{Zone: zone}})
+			members = append(members, api.Member{Name: name, Self: self, Meta: gossip.Meta{Zone: zone}})
 		}
 		var got []string
 		for _, m := range inOrder(members) {
@@ -56,29 +56,29 @@ func TestRolloutOrder(t *testing.T) {
 
 func TestFindBlocker(t *testing.T) {
 	for name, test := range map[string]struct {
-		change func(*status.Document)
+		change func(*api.Document)
 		want   string
 	}{
-		"healthy site":   {func(*status.Document) {}, ""},
-		"evacuated":      {func(d *status.Document) { d.Site.Members[1].Evacuated = true }, ""},
-		"alone":          {func(d *status.Document) { d.Site = nil }, "not formed"},
-		"not formed":     {func(d *status.Document) { d.Site.Formed = false }, "not formed"},
-		"no majority":    {func(d *status.Document) { d.Site.Quorum.HasQuorum = false }, "no majority"},
-		"dead":           {func(d *status.Document) { d.Site.Members[1].State = status.MemberDead }, "b is dead"},
-		"suspect":        {func(d *status.Document) { d.Site.Members[1].State = status.MemberSuspect }, "b is suspect"},
-		"left":           {func(d *status.Document) { d.Site.Members[1].State = status.MemberLeft }, "b was stopped"},
-		"not registered": {func(d *status.Document) { d.Site.Members[1].ID = 0 }, "b is not registered"},
-		"fenced":         {func(d *status.Document) { d.Site.Members[1].Fenced = true }, "b is fenced"},
-		"removed":        {func(d *status.Document) { d.Site.Members = d.Site.Members[:1] }, "b was removed"},
-		"leaderless":     {func(d *status.Document) { d.Streams[0].Partitions[0].Leader = "" }, "mqtt/4 has no leader"},
-		"behind":         {func(d *status.Document) { d.Streams[0].Partitions[0].ISR = []string{"a"} }, "mqtt/4 has 1 of 2 replicas in sync"},
+		"healthy site":   {func(*api.Document) {}, ""},
+		"evacuated":      {func(d *api.Document) { d.Site.Members[1].Evacuated = true }, ""},
+		"alone":          {func(d *api.Document) { d.Site = nil }, "not formed"},
+		"not formed":     {func(d *api.Document) { d.Site.Formed = false }, "not formed"},
+		"no majority":    {func(d *api.Document) { d.Site.Quorum.HasQuorum = false }, "no majority"},
+		"dead":           {func(d *api.Document) { d.Site.Members[1].State = api.MemberDead }, "b is dead"},
+		"suspect":        {func(d *api.Document) { d.Site.Members[1].State = api.MemberSuspect }, "b is suspect"},
+		"left":           {func(d *api.Document) { d.Site.Members[1].State = api.MemberLeft }, "b was stopped"},
+		"not registered": {func(d *api.Document) { d.Site.Members[1].ID = 0 }, "b is not registered"},
+		"fenced":         {func(d *api.Document) { d.Site.Members[1].Fenced = true }, "b is fenced"},
+		"removed":        {func(d *api.Document) { d.Site.Members = d.Site.Members[:1] }, "b was removed"},
+		"leaderless":     {func(d *api.Document) { d.Streams[0].Partitions[0].Leader = "" }, "mqtt/4 has no leader"},
+		"behind":         {func(d *api.Document) { d.Streams[0].Partitions[0].ISR = []string{"a"} }, "mqtt/4 has 1 of 2 replicas in sync"},
 	} {
 		both := []string{"a", "b"}
-		d := &status.Document{
-			Site: &status.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}, Members: []status.Member{
-				{Name: "a", ID: 1, State: status.MemberAlive}, {Name: "b", ID: 2, State: status.MemberAlive}}},
-			Streams: []status.Stream{{Name: "mqtt", Partitions: []status.Partition{
-				{Partition: 4, Replication: status.Replication{Leader: "a", Replicas: both, ISR: both}}}}},
+		d := &api.Document{
+			Site: &api.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}, Members: []api.Member{
+				{Name: "a", ID: 1, State: api.MemberAlive}, {Name: "b", ID: 2, State: api.MemberAlive}}},
+			Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{
+				{Partition: 4, Replication: api.Replication{Leader: "a", Replicas: both, ISR: both}}}}},
 		}
 		test.change(d)
 		if got := findBlocker(d, both); (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
@@ -106,7 +106,7 @@ func TestSiteAddress(t *testing.T) {
 // fakeSite is a site of gateways that only have status servers. All of them return the same status.
 type fakeSite struct {
 	mu        sync.Mutex
-	doc       *status.Document
+	doc       *api.Document
 	packages  []*fakePackage  // by gateway
 	listeners []*pipeListener // by gateway
 	isolated  string          // the gateway that can't end an evacuation, since it can't reach the others
@@ -115,13 +115,13 @@ type fakeSite struct {
 // fakePackage is the package of one gateway. Every update is good at once.
 type fakePackage struct {
 	mu        sync.Mutex
-	state     status.UpdateState
+	state     api.UpdateState
 	onReceive func() // called after a package was received; may be nil
 	onInstall func() // called before the installation; may be nil
 }
 
 // State carries out status.GetUpdateState.
-func (f *fakePackage) State(context.Context) (*status.UpdateState, error) {
+func (f *fakePackage) State(context.Context) (*api.UpdateState, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return new(f.state), nil
@@ -136,13 +136,13 @@ func (f *fakePackage) Receive(_ context.Context, file io.Reader, _ string) error
 }
 
 // Install carries out status.InstallUpdate.
-func (f *fakePackage) Install(_ context.Context, o status.InstallOrder) error {
+func (f *fakePackage) Install(_ context.Context, o api.InstallOrder) error {
 	if f.onInstall != nil {
 		f.onInstall()
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.state.Version, f.state.Last = o.Version, update.Attempt{ID: "1", Version: o.Version, Result: update.Good}
+	f.state.Version, f.state.Last = o.Version, upgrade.Attempt{ID: "1", Version: o.Version, Result: upgrade.Good}
 	return nil
 }
 
@@ -199,7 +199,7 @@ type fakeGateway struct {
 }
 
 // Evacuate carries out status.Evacuate.
-func (g fakeGateway) Evacuate(ctx context.Context, o status.MemberOrder) error {
+func (g fakeGateway) Evacuate(ctx context.Context, o api.MemberOrder) error {
 	if g.name == g.isolated && !o.On {
 		<-ctx.Done()
 		return ctx.Err()
@@ -208,7 +208,7 @@ func (g fakeGateway) Evacuate(ctx context.Context, o status.MemberOrder) error {
 }
 
 // Status implements status.Gatherer.
-func (s *fakeSite) Status() *status.Document {
+func (s *fakeSite) Status() *api.Document {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d, site := *s.doc, *s.doc.Site
@@ -222,10 +222,10 @@ func (s *fakeSite) Status() *status.Document {
 }
 
 // Devices implements status.Gatherer.
-func (s *fakeSite) Devices(string) *status.DeviceList { return new(status.DeviceList) }
+func (s *fakeSite) Devices(string) *api.DeviceList { return new(api.DeviceList) }
 
 // Tail implements status.Gatherer.
-func (s *fakeSite) Tail(context.Context, status.TailQuery, func(*status.TailRecord) error) error {
+func (s *fakeSite) Tail(context.Context, api.TailQuery, func(*api.TailRecord) error) error {
 	return nil
 }
 
@@ -249,7 +249,7 @@ func (s *fakeSite) Evacuate(_ context.Context, name string, on bool) error {
 	return nil
 }
 
-func (s *fakeSite) change(f func(d *status.Document)) {
+func (s *fakeSite) change(f func(d *api.Document)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f(s.doc)
@@ -257,30 +257,30 @@ func (s *fakeSite) change(f func(d *status.Document)) {
 
 // newRollout returns a site and a rollout for it. The gateways are a, b and so on. Each leads one
 // partition, of which the next gateway has a replica.
-func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *rollout) {
+func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *siteUpgrade) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "good.deb")
-	updatetest.WritePackage(t, path, "1.1", "arm64")
-	await.NoError(t, os.WriteFile(path+update.SignatureSuffix, nil, 0o600))
+	upgradetest.WritePackage(t, path, "1.1", "arm64")
+	await.NoError(t, os.WriteFile(path+upgrade.SignatureSuffix, nil, 0o600))
 	file, err := new(updateFlags).read(path)
 	await.NoError(t, err)
-	site := &fakeSite{doc: &status.Document{Site: &status.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}}, Streams: []status.Stream{{Name: "mqtt"}}}}
-	r := &rollout{file: file, progress: &progress{out: out, meter: io.Discard}}
+	site := &fakeSite{doc: &api.Document{Site: &api.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}}, Streams: []api.Stream{{Name: "mqtt"}}}}
+	r := &siteUpgrade{file: file, progress: &progress{out: out, meter: io.Discard}}
 	name := func(n int) string { return string(rune('a' + n%gateways)) }
 	for n := range gateways {
 		both := slices.Compact([]string{name(n), name(n + 1)})
-		site.doc.Site.Members = append(site.doc.Site.Members, status.Member{Name: name(n), ID: metadata.NodeID(n + 1), State: status.MemberAlive, Leads: 1})
+		site.doc.Site.Members = append(site.doc.Site.Members, api.Member{Name: name(n), ID: metadata.NodeID(n + 1), State: api.MemberAlive, Leads: 1})
 		site.doc.Streams[0].Partitions = append(site.doc.Streams[0].Partitions,
-			status.Partition{Partition: int32(n), Replication: status.Replication{Leader: name(n), Replicas: both, ISR: both}})
-		installed := &fakePackage{state: status.UpdateState{Package: update.Package{Version: "1.0", Architecture: "arm64"}}}
+			api.Partition{Partition: int32(n), Replication: api.Replication{Leader: name(n), Replicas: both, ISR: both}})
+		installed := &fakePackage{state: api.UpdateState{Package: upgrade.Package{Version: "1.0", Architecture: "arm64"}}}
 		l := newPipeListener()
-		server := &status.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpdate: installed.Receive}
-		status.Evacuate.Handle(server, fakeGateway{site, name(n)}.Evacuate)
-		status.GetUpdateState.Handle(server, installed.State)
-		status.InstallUpdate.Handle(server, installed.Install)
+		server := &api.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpdate: installed.Receive}
+		api.Evacuate.Handle(server, fakeGateway{site, name(n)}.Evacuate)
+		api.GetUpdateState.Handle(server, installed.State)
+		api.InstallUpdate.Handle(server, installed.Install)
 		serve(t, server)
 		site.packages, site.listeners = append(site.packages, installed), append(site.listeners, l)
-		r.targets = append(r.targets, &target{name: name(n), client: status.NewRemoteClient(name(n), l.dial)})
+		r.targets = append(r.targets, &target{name: name(n), client: api.NewRemoteClient(name(n), l.dial)})
 	}
 	return site, r
 }
@@ -294,15 +294,15 @@ func (w lineWriter) Write(b []byte) (int, error) {
 }
 
 // plan plans the rollout again. The command is connected to the last gateway.
-func plan(t *testing.T, site *fakeSite, r *rollout, waitMax time.Duration) error {
+func plan(t *testing.T, site *fakeSite, r *siteUpgrade, waitMax time.Duration) error {
 	t.Helper()
-	site.change(func(d *status.Document) {
+	site.change(func(d *api.Document) {
 		for i := range d.Site.Members {
 			d.Site.Members[i].Address, d.Site.Members[i].Self = fmt.Sprint(i), i == len(d.Site.Members)-1
 		}
 	})
 	last := site.listeners[len(site.listeners)-1]
-	return r.plan(t.Context(), status.NewRemoteClient("last", last.dial), func(ctx context.Context, address, protocol string) (net.Conn, error) {
+	return r.plan(t.Context(), api.NewRemoteClient("last", last.dial), func(ctx context.Context, address, protocol string) (net.Conn, error) {
 		i, err := strconv.Atoi(address)
 		if err != nil {
 			return nil, err
@@ -314,21 +314,21 @@ func plan(t *testing.T, site *fakeSite, r *rollout, waitMax time.Duration) error
 // A plan waits for blockers that may end by themselves, and prints them once. It does not wait for a
 // gateway that is dead or was stopped.
 func TestPlanWaitsForTemporaryBlockers(t *testing.T) {
-	suspect := func(d *status.Document) { d.Site.Member("a").State = status.MemberSuspect }
-	behind := func(d *status.Document) { d.Streams[0].Partitions[1].ISR = []string{"b"} }
+	suspect := func(d *api.Document) { d.Site.Member("a").State = api.MemberSuspect }
+	behind := func(d *api.Document) { d.Streams[0].Partitions[1].ISR = []string{"b"} }
 	for name, test := range map[string]struct {
-		change  func(d *status.Document)
+		change  func(d *api.Document)
 		waitMax time.Duration
 		ends    bool // the blocker ends as soon as it is printed
 		lines   int  // that are printed
 		want    string
 	}{
-		"no blocker":        {func(*status.Document) {}, time.Hour, false, 0, ""},
+		"no blocker":        {func(*api.Document) {}, time.Hour, false, 0, ""},
 		"suspect":           {suspect, time.Hour, true, 1, ""},
 		"replica is behind": {behind, time.Hour, true, 1, ""},
 		"stays behind":      {behind, 2*pollInterval - pollInterval/2, false, 1, "mqtt/1 has 1 of 2 replicas in sync"},
-		"dead":              {func(d *status.Document) { d.Site.Member("a").State = status.MemberDead }, time.Hour, false, 0, "a is dead"},
-		"stopped":           {func(d *status.Document) { d.Site.Member("a").State = status.MemberLeft }, time.Hour, false, 0, "a was stopped"},
+		"dead":              {func(d *api.Document) { d.Site.Member("a").State = api.MemberDead }, time.Hour, false, 0, "a is dead"},
+		"stopped":           {func(d *api.Document) { d.Site.Member("a").State = api.MemberLeft }, time.Hour, false, 0, "a was stopped"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -340,8 +340,8 @@ func TestPlanWaitsForTemporaryBlockers(t *testing.T) {
 						t.Errorf("printed %q, want only a line that it waits", line)
 					}
 					if test.ends {
-						site.change(func(d *status.Document) {
-							d.Site.Member("a").State, d.Streams[0].Partitions[1].ISR = status.MemberAlive, d.Streams[0].Partitions[1].Replicas
+						site.change(func(d *api.Document) {
+							d.Site.Member("a").State, d.Streams[0].Partitions[1].ISR = api.MemberAlive, d.Streams[0].Partitions[1].Replicas
 						})
 					}
 				}))
@@ -371,16 +371,16 @@ func TestRolloutWaitsForDeadGatewayBeforeRestart(t *testing.T) {
 			if v := site.packages[0].version(); v != "1.0" {
 				t.Errorf("a was restarted while c was dead: got version %s, want 1.0", v)
 			}
-			site.change(func(d *status.Document) { d.Site.Member("c").State = status.MemberAlive })
+			site.change(func(d *api.Document) { d.Site.Member("c").State = api.MemberAlive })
 		}))
 		site.packages[0].onReceive = func() {
-			site.change(func(d *status.Document) { d.Site.Member("c").State = status.MemberDead })
+			site.change(func(d *api.Document) { d.Site.Member("c").State = api.MemberDead })
 		}
 		await.NoError(t, r.run(t.Context()))
 		if !waited {
 			t.Error("the rollout did not wait for c")
 		}
-		site.change(func(d *status.Document) {
+		site.change(func(d *api.Document) {
 			for _, m := range d.Site.Members {
 				if m.Evacuated {
 					t.Errorf("%s is still evacuated", m.Name)
@@ -398,11 +398,11 @@ func TestRolloutWaitsForOtherEvacuation(t *testing.T) {
 		site, r := newRollout(t, 3, lineWriter(func(line string) {
 			if strings.HasPrefix(line, "waiting: b ") {
 				waited = true
-				site.change(func(d *status.Document) { d.Site.Member("b").Evacuated = false })
+				site.change(func(d *api.Document) { d.Site.Member("b").Evacuated = false })
 			}
 		}))
 		site.packages[0].onReceive = func() {
-			site.change(func(d *status.Document) { d.Site.Member("b").Evacuated = true })
+			site.change(func(d *api.Document) { d.Site.Member("b").Evacuated = true })
 		}
 		await.NoError(t, r.run(t.Context()))
 		if !waited {
@@ -436,7 +436,7 @@ func TestRolloutWithSingleReplica(t *testing.T) {
 		t.Run(fmt.Sprint(gateways), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				site, r := newRollout(t, gateways, io.Discard)
-				site.change(func(d *status.Document) {
+				site.change(func(d *api.Document) {
 					p := &d.Streams[0].Partitions[0]
 					p.Replicas, p.ISR = []string{"a"}, []string{"a"}
 				})

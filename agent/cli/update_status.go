@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	update "cistern/agent/rollout/upgrade"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
 )
 
 // showState is `cistern update` without a package.
@@ -20,18 +20,18 @@ func (f *updateFlags) showState(c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	s, err := status.GetUpdateState.Send(c.Context(), client)
+	s, err := api.GetUpdateState.Send(c.Context(), client)
 	if err != nil {
 		return err
 	}
 	return printResult(c, s, showUpdateState)
 }
 
-func showUpdateState(b *strings.Builder, p colors, s *status.UpdateState) {
+func showUpdateState(b *strings.Builder, p colors, s *api.UpdateState) {
 	last := "none"
 	switch u := s.Last; u.Result {
 	case "":
-	case update.Trying:
+	case upgrade.Trying:
 		last = "version " + u.Version + ": on trial; " + trialLine(s)
 	default:
 		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
@@ -42,7 +42,7 @@ func showUpdateState(b *strings.Builder, p colors, s *status.UpdateState) {
 	t.write(b, p)
 }
 
-func trialLine(s *status.UpdateState) string {
+func trialLine(s *api.UpdateState) string {
 	if len(s.Missing) > 0 {
 		return "waiting for: " + printable(strings.Join(s.Missing, "; "))
 	}

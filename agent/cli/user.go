@@ -15,8 +15,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	owner "cistern/agent/host/privdrop"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/host/privdrop"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 )
@@ -100,7 +100,7 @@ func (f *userFlags) add(c *cobra.Command) {
 		if f.file == "" {
 			return nil
 		}
-		return owner.FindService(f.file).Enter() // the file may be that user's link
+		return privdrop.FindService(f.file).Enter() // the file may be that user's link
 	}
 }
 
@@ -111,7 +111,7 @@ func (f *userFlags) open(ctx context.Context, withHashes bool) (*userStore, erro
 		return nil, f.explainService(err)
 	}
 	s, err := openUserStore(ctx, client, &f.remote, withHashes)
-	if explained := f.explainService(err); explained != err || !errors.Is(err, status.ErrNotRunning) {
+	if explained := f.explainService(err); explained != err || !errors.Is(err, api.ErrNotRunning) {
 		return s, explained
 	}
 	return nil, &exitError{err, "the users are stored in the gateway: start it with `cistern run`, or name a running one with --config or --gateway. " +
@@ -121,18 +121,18 @@ func (f *userFlags) open(ctx context.Context, withHashes bool) (*userStore, erro
 // userStore is the user store of a running gateway.
 type userStore struct {
 	*users.List
-	client *status.Client
+	client *api.Client
 	remote *remote
 	readAt time.Time
 }
 
 // openUserStore reads the users of a gateway. Reading their hashes is an export, which needs an operator's key on a remote gateway.
-func openUserStore(ctx context.Context, client *status.Client, r *remote, withHashes bool) (s *userStore, err error) {
+func openUserStore(ctx context.Context, client *api.Client, r *remote, withHashes bool) (s *userStore, err error) {
 	s = &userStore{client: client, remote: r, readAt: time.Now()}
 	if withHashes {
-		s.List, err = status.ExportUsers.Send(ctx, client, struct{}{})
+		s.List, err = api.ExportUsers.Send(ctx, client, struct{}{})
 	} else {
-		s.List, err = status.GetUsers.Send(ctx, client)
+		s.List, err = api.GetUsers.Send(ctx, client)
 	}
 	if err == nil && s.List == nil {
 		err = errors.New("the gateway has returned no users")
@@ -162,7 +162,7 @@ func (s *userStore) print(c *cobra.Command, asJSON bool) error {
 	if len(ignored) > 0 {
 		writeLine(notes, "These users can't log in, because no operator has signed them: %s.", strings.Join(ignored, ", "))
 	}
-	logins, err := status.GetLogins.Send(c.Context(), s.client, status.UserQuery{})
+	logins, err := api.GetLogins.Send(c.Context(), s.client, api.UserQuery{})
 	if err != nil || logins == nil {
 		return err
 	}
@@ -208,8 +208,8 @@ func (s *userStore) put(ctx context.Context, hashes map[string]string, k *operat
 		}
 	}
 	done := 0
-	for part := range slices.Chunk(changes, status.MaxUserChanges) {
-		if err := status.PutUsers.Send(ctx, s.client, part); err != nil {
+	for part := range slices.Chunk(changes, api.MaxUserChanges) {
+		if err := api.PutUsers.Send(ctx, s.client, part); err != nil {
 			if done > 0 {
 				return withHint(err, fmt.Sprintf("%d of %d users were changed: run the command again", done, len(changes)))
 			}

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/auth/users"
 )
 
@@ -81,7 +81,7 @@ func addToStore(c *cobra.Command, flags *userFlags, name string, generate bool) 
 	}
 	writeLine(notes, "%s can connect with this password", name)
 	store.noteFile(notes, name)
-	logins, err := status.GetLogins.Send(c.Context(), store.client, status.UserQuery{User: name})
+	logins, err := api.GetLogins.Send(c.Context(), store.client, api.UserQuery{User: name})
 	if err != nil || logins == nil {
 		return writeLine(notes, "Its topics depend on acl_file in [mqtt] of the gateway.")
 	}
@@ -111,7 +111,7 @@ func setPassword(c *cobra.Command, generate bool, store func(hash string) error)
 }
 
 // showRules prints the access rules of a user, and how to add one if it has none of its own.
-func showRules(w io.Writer, name string, in *status.Logins) {
+func showRules(w io.Writer, name string, in *api.Logins) {
 	if in.ACLFile == "" {
 		writeLine(w, "It may use all topics: the gateway has no acl_file.")
 		return

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/await"
@@ -29,15 +29,15 @@ func (g *falseGateway) Users(context.Context) (*users.List, error) {
 	return &users.List{Site: "plant-7", NeedsSignature: true, Users: sorted}, nil
 }
 
-func (g *falseGateway) PutUsers(_ context.Context, changes status.UserChanges) error {
+func (g *falseGateway) PutUsers(_ context.Context, changes api.UserChanges) error {
 	for _, c := range changes {
 		g.got[c.Name] = c.Value
 	}
 	return nil
 }
 
-func (*falseGateway) Settings(context.Context) (*settings.Site, error) {
-	return &settings.Site{Proposed: &settings.Document{Revision: math.MaxInt64 - 1}}, nil
+func (*falseGateway) Settings(context.Context) (*siteconfig.Site, error) {
+	return &siteconfig.Site{Proposed: &siteconfig.Document{Revision: math.MaxInt64 - 1}}, nil
 }
 
 // TestSignForFalseGateway: an operator signs only users that he has confirmed or named, and none that have his signature
@@ -55,11 +55,11 @@ func TestSignForFalseGateway(t *testing.T) {
 		return users.Entry{Name: name, Hash: hash, Row: string(k.Seal(row)), Revision: revision}
 	}
 	gateway := &falseGateway{}
-	server := &status.Server{Socket: socket, Gatherer: &fakeAgent{doc: &status.Document{}}}
-	status.GetUsers.Handle(server, gateway.Users)
-	status.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*users.List, error) { return gateway.Users(ctx) })
-	status.PutUsers.Handle(server, gateway.PutUsers)
-	status.GetSettings.Handle(server, gateway.Settings)
+	server := &api.Server{Socket: socket, Gatherer: &fakeAgent{doc: &api.Document{}}}
+	api.GetUsers.Handle(server, gateway.Users)
+	api.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*users.List, error) { return gateway.Users(ctx) })
+	api.PutUsers.Handle(server, gateway.PutUsers)
+	api.GetSettings.Handle(server, gateway.Settings)
 	server.Layers = func() config.Layers { return config.Layers{} }
 	serve(t, server)
 

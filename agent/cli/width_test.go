@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt"
@@ -27,49 +27,49 @@ import (
 
 // busySite returns the status of a gateway with all warnings, large numbers, and every state that a
 // partition can have.
-func busySite() *status.Document {
+func busySite() *api.Document {
 	const offset, days = 12_345_678, 3*24*3600 + 14*3600
 	names := []string{"gateway-1", "gateway-2", "gateway-3", "gateway-4", "gateway-5"}
 	speed := drain.Throughput{Records: offset, Bytes: 7 << 30, RecordsPerSecond: 12_345, BytesPerSecond: 1_234_567}
 	ago := time.Now().Add(-days * time.Second)
-	d := &status.Document{
-		Gateway: status.Gateway{Name: names[0], Site: "plant-7", Version: "1.12.3+45.g0123456 (0123456789ab)", Data: "/var/lib/cistern", UptimeSeconds: days},
-		Storage: status.Storage{Stats: segstore.Stats{UsedBytes: 23 << 30, MaxBytes: 25 << 30, BytesWritten: 1 << 40, Commits: offset}, FreeBytes: 3 << 30, DailyWriteBudget: 8 << 30,
+	d := &api.Document{
+		Gateway: api.Gateway{Name: names[0], Site: "plant-7", Version: "1.12.3+45.g0123456 (0123456789ab)", Data: "/var/lib/cistern", UptimeSeconds: days},
+		Storage: api.Storage{Stats: segstore.Stats{UsedBytes: 23 << 30, MaxBytes: 25 << 30, BytesWritten: 1 << 40, Commits: offset}, FreeBytes: 3 << 30, DailyWriteBudget: 8 << 30,
 			WriteBudgetWhy: "so that the card mmcblk0 (30G) lasts 8 years", WaitsForBudget: true},
 		Uplink: drain.Uplink{State: drain.UplinkUp, Since: ago, Brokers: []string{"kafka-1.example.com:9092", "kafka-2.example.com:9092"}, Throughput: speed,
 			Kind: "kafka", Mode: "sequence", ModeWhy: "the brokers support idempotent producers",
 			Pacing: &pace.Status{Why: "outside the hours of the schedule", Until: time.Now().Add(time.Hour), Schedule: []string{"02:00-05:00"}, BytesPerSecond: 64 << 10, Ramping: true, DailyBytes: 10 << 20}},
-		MQTT: status.MQTT{Listeners: []status.Listener{{Address: "0.0.0.0:1883"}, {Address: "[::1]:1884"}}, Clients: 2000, Received: offset, Confirmed: offset, Refused: 77},
-		Sources: []status.Source{{Reader: names[1], Status: source.Status{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
+		MQTT: api.MQTT{Listeners: []api.Listener{{Address: "0.0.0.0:1883"}, {Address: "[::1]:1884"}}, Clients: 2000, Received: offset, Confirmed: offset, Refused: 77},
+		Sources: []api.Source{{Reader: names[1], Status: source.Status{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
 			Error: "dial tcp 10.0.0.17:1883: connect: no route to host"}}},
-		Site: &status.Site{Name: "plant-7", Formed: true, Quorum: quorum.Status{Term: 7, Voters: names[:3]}},
+		Site: &api.Site{Name: "plant-7", Formed: true, Quorum: quorum.Status{Term: 7, Voters: names[:3]}},
 	}
-	for _, w := range status.Warnings {
-		d.Health = append(d.Health, status.ActiveWarning{Warning: w, Since: ago, Detail: "mqtt/12, mqtt/13, mqtt/14, mqtt/15, mqtt/16 and 7 more: 12345678 records"})
+	for _, w := range api.Warnings {
+		d.Health = append(d.Health, api.ActiveWarning{Warning: w, Since: ago, Detail: "mqtt/12, mqtt/13, mqtt/14, mqtt/15, mqtt/16 and 7 more: 12345678 records"})
 	}
 	for i, name := range names {
-		d.Site.Members = append(d.Site.Members, status.Member{Name: name, Self: i == 0, ID: metadata.NodeID(i), State: status.MemberSuspect, Since: ago, Fenced: i == 1, Evacuated: i > 0, Voter: true, Leads: 1234, Replicas: 1234,
+		d.Site.Members = append(d.Site.Members, api.Member{Name: name, Self: i == 0, ID: metadata.NodeID(i), State: api.MemberSuspect, Since: ago, Fenced: i == 1, Evacuated: i > 0, Voter: true, Leads: 1234, Replicas: 1234,
 			Meta: gossip.Meta{Address: "10.0.0.11:7611", Zone: "hall-1", Version: d.Gateway.Version, Uplink: drain.UplinkConnecting, FlashFree: 23 << 30}})
 	}
-	mqtt := status.Stream{Name: "mqtt", Backlog: status.Backlog{Records: offset, Bytes: 1 << 30, OldestSeconds: days}, InQuarantine: 3600, Dropped: 3600, Lost: 3600}
+	mqtt := api.Stream{Name: "mqtt", Backlog: api.Backlog{Records: offset, Bytes: 1 << 30, OldestSeconds: days}, InQuarantine: 3600, Dropped: 3600, Lost: 3600}
 	for i := range 12 {
-		p := status.Partition{InQuarantine: 3600, Partition: int32(i + 5), StartOffset: offset, HighWatermark: 2 * offset, EndOffset: 2 * offset, Dropped: 3600, Lost: 3600, LostUnknown: 1, Backlog: mqtt.Backlog}
+		p := api.Partition{InQuarantine: 3600, Partition: int32(i + 5), StartOffset: offset, HighWatermark: 2 * offset, EndOffset: 2 * offset, Dropped: 3600, Lost: 3600, LostUnknown: 1, Backlog: mqtt.Backlog}
 		p.PartitionStatus = drain.PartitionStatus{Cursor: offset, Target: "plant-7.telemetry/12", Throughput: speed,
 			State: []string{drain.StateConnecting, drain.StateStopped, "", "", ""}[i%5], Reason: fmt.Sprintf("broker %d refuses the records: a long reason that does not fit in a table", i/6)}
-		p.Replication = status.Replication{Role: []string{status.RoleLeader, status.RoleLeader, status.RoleFollower, "", status.RoleLeader}[i%5], Leader: names[i%5], Drainer: names[i%2],
-			Replicas: names, ISR: names[:i%6], MinInsync: 2, UnderReplicated: true, Unclean: 1, Followers: []status.Follower{{Lag: offset}}}
+		p.Replication = api.Replication{Role: []string{api.RoleLeader, api.RoleLeader, api.RoleFollower, "", api.RoleLeader}[i%5], Leader: names[i%5], Drainer: names[i%2],
+			Replicas: names, ISR: names[:i%6], MinInsync: 2, UnderReplicated: true, Unclean: 1, Followers: []api.Follower{{Lag: offset}}}
 		p.Flows = []drain.FlowStatus{{Kind: drain.Backfill, Position: offset, Lag: offset / 2, State: drain.StateDraining}, {Lag: offset / 2, State: drain.StateWaiting}}
 		p.Skipped, p.Missed, p.Retimed, p.Abandoned = offset, offset, offset, offset
 		mqtt.Partitions = append(mqtt.Partitions, p)
 	}
-	d.Streams = []status.Stream{mqtt}
+	d.Streams = []api.Stream{mqtt}
 	d.Complete()
 	return d
 }
 
 // busyFleet returns a site of gateways with all warnings and large numbers, and one that has never reported.
-func busyFleet(d *status.Document) *fleet.View {
-	report := status.NewReport(d, time.Minute)
+func busyFleet(d *api.Document) *fleet.View {
+	report := api.NewReport(d, time.Minute)
 	report.Backlog, report.Warnings = d.Streams[0].Backlog, d.Health
 	used, celsius := 100.0, 105.0
 	report.CardLifeUsed, report.Celsius = &used, &celsius
@@ -96,12 +96,12 @@ func TestTablesFitTheScreen(t *testing.T) {
 	d := busySite()
 	disk := board.Disk{Device: "mmcblk0", Kind: board.EMMC, Name: "BJTD4R", Bytes: 32 << 30, BytesWritten: 1 << 40, LifeA: 90, PreEOL: board.PreEOLUrgent, WriteProtected: true}
 	report := board.Report{Model: "Raspberry Pi Compute Module 4 Rev 1.1", Disks: []board.Disk{disk}}
-	d.Board = &status.Board{Report: report, DataOn: "mmcblk0"}
+	d.Board = &api.Board{Report: report, DataOn: "mmcblk0"}
 	site := fleet.SiteView(d, nil)
-	device := status.Device{Gateway: "a-gateway-with-a-long-name", Device: mqtt.Device{Client: strings.Repeat("x", 36), Address: "192.168.100.100",
+	device := api.Device{Gateway: "a-gateway-with-a-long-name", Device: mqtt.Device{Client: strings.Repeat("x", 36), Address: "192.168.100.100",
 		Connected: true, Seen: time.Now().Add(-23*time.Hour - 30*time.Minute), Rate: 1000, QoS: []int{0, 1, 2}}}
 	for name, show := range map[string]func(io.Writer) error{
-		"devices":    text(func(b *strings.Builder) { showDevices(b, &status.DeviceList{Devices: []status.Device{device}}, false) }),
+		"devices":    text(func(b *strings.Builder) { showDevices(b, &api.DeviceList{Devices: []api.Device{device}}, false) }),
 		"status":     text(func(b *strings.Builder) { showStatus(b, colors{}, d, &site, false) }),
 		"site":       text(func(b *strings.Builder) { showSite(b, colors{}, d, &site, false) }),
 		"partitions": text(func(b *strings.Builder) { showReplicas(b, colors{}, d, allPartitions(d), false) }),
@@ -112,7 +112,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 			showCheck(b, colors{}, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
 				Partitions: map[string]segstore.PartitionReport{metadata.ParkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
 		}),
-		"update": text((&rollout{targets: []*target{{name: "gateway-1", zone: "hall-1", version: d.Gateway.Version, skipReason: "does not run from the package", wasEvacuated: true}}}).show),
+		"update": text((&siteUpgrade{targets: []*target{{name: "gateway-1", zone: "hall-1", version: d.Gateway.Version, skipReason: "does not run from the package", wasEvacuated: true}}}).show),
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer

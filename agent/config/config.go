@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	login "cistern/agent/admin/basicauth"
+	"cistern/agent/admin/basicauth"
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
@@ -99,7 +99,7 @@ type Status struct {
 	HTTP   string        `toml:"http"`   // "" for none
 	Hosts  []string      `toml:"hosts"`  // further names of HTTP
 	Report time.Duration `toml:"report"` // 0: no reports
-	login.Files
+	basicauth.Files
 }
 
 // Log has the level and the format of the log.

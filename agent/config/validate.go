@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	login "cistern/agent/admin/basicauth"
+	"cistern/agent/admin/basicauth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/drain/kafkasink"
@@ -97,7 +97,7 @@ func (d *document) validateGateway(c *Config) {
 		d.require(name != "" && !strings.ContainsAny(name, "/*: "), "status.hosts", "", "has %q; must look like \"gateway-1.plant.example\"", name)
 	}
 	f := c.Status.Files
-	hasAll, hasNone := f.CertFile != "" && f.KeyFile != "" && f.PasswordFile != "", f == login.Files{}
+	hasAll, hasNone := f.CertFile != "" && f.KeyFile != "" && f.PasswordFile != "", f == basicauth.Files{}
 	d.require(hasAll || hasNone, "status", "", "cert_file, key_file and password_file go together")
 	d.require(hasNone || c.Status.HTTP != "", "status.cert_file", "add http, such as \":8443\"", "needs an address")
 	err = validateSocket(c.Status.Socket)

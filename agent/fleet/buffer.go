@@ -3,12 +3,12 @@ package fleet
 import (
 	"slices"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 // Buffer is the time until a disk is full, as far as it is known now.
 type Buffer struct {
-	status.Forecast
+	api.Forecast
 	Text string `json:"text"` // Forecast.Short
 }
 
@@ -23,16 +23,16 @@ func setBuffers(site []Gateway) Buffer {
 
 // forecast returns the forecast of the gateway's latest report, brought up to date. No reports arrive during an outage,
 // which is when the forecast matters most. So the time of a silent gateway keeps running.
-func (g *Gateway) forecast() status.Forecast {
-	unknown := status.Forecast{State: status.ForecastUnknown}
+func (g *Gateway) forecast() api.Forecast {
+	unknown := api.Forecast{State: api.ForecastUnknown}
 	if g.Report == nil {
 		return unknown
 	}
 	switch f := g.Report.Forecast; {
-	case g.State == Alive && (f.HasTime() || f.State == status.ForecastIdle):
+	case g.State == Alive && (f.HasTime() || f.State == api.ForecastIdle):
 		return f
 	case g.State == Silent && f.HasTime():
-		return status.Forecast{State: status.ForecastPresumed, Seconds: max(0, f.Seconds-int64(max(0, g.SeenSeconds)))}
+		return api.Forecast{State: api.ForecastPresumed, Seconds: max(0, f.Seconds-int64(max(0, g.SeenSeconds)))}
 	}
 	return unknown
 }

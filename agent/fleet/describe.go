@@ -6,14 +6,14 @@ import (
 	"slices"
 	"strings"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 
 // predicates replace the titles of the problems whose subject is a gateway: for one gateway, and for several.
-var predicates = map[status.Code][2]string{
-	status.GatewayDead:  {" is down", " are down"},
+var predicates = map[api.Code][2]string{
+	api.GatewayDead:     {" is down", " are down"},
 	stoppedGateway.Code: {" is stopped", " are stopped"},
 	silentGateway.Code:  {" does not report", " do not report"},
 }
@@ -30,7 +30,7 @@ func (s scope) headline(p *Problem) string {
 	switch {
 	case isOfState:
 		return subject(p.Gateways) + predicate[min(len(p.Gateways)-1, 1)] + place
-	case p.Code == status.DevicesRefused && plainName.MatchString(first.device) && p.hasOneDevice():
+	case p.Code == api.DevicesRefused && plainName.MatchString(first.device) && p.hasOneDevice():
 		return first.device + " is refused" + place
 	case s.isNamed(p):
 		place = " (" + subject(p.Gateways) + ")"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/kafka"
@@ -20,11 +20,11 @@ import (
 
 // Codes of problems of a Reader.
 const (
-	centreUnreadable status.Code = "CENTRE_UNREADABLE"
-	stillReading     status.Code = "REPORTS_BEHIND"
-	reportTimes      status.Code = "REPORT_TIMES"
-	reportsSampled   status.Code = "REPORTS_SAMPLED"
-	clockAhead       status.Code = "CLOCK_AHEAD"
+	centreUnreadable api.Code = "CENTRE_UNREADABLE"
+	stillReading     api.Code = "REPORTS_BEHIND"
+	reportTimes      api.Code = "REPORT_TIMES"
+	reportsSampled   api.Code = "REPORTS_SAMPLED"
+	clockAhead       api.Code = "CLOCK_AHEAD"
 )
 
 // ErrNoTopic is the cause of an Error if the topic does not exist.
@@ -96,19 +96,19 @@ func Explain(c *kafka.Config, topic string, err error) error {
 }
 
 // ofTopic returns a problem of the topic, not of a gateway.
-func ofTopic(w status.Warning, detail string) Problem {
+func ofTopic(w api.Warning, detail string) Problem {
 	return Problem{Warning: w, Gateways: []Affected{{Detail: detail}}}
 }
 
 // behind is the problem that the end of the topic is not reached.
-var behind = ofTopic(status.Warning{
-	Code: stillReading, Severity: status.Warn, Title: "the reports are still being read",
+var behind = ofTopic(api.Warning{
+	Code: stillReading, Severity: api.Warn, Title: "the reports are still being read",
 	Advice: "Wait until they are. If this lasts, check the line to the centre.",
 }, "")
 
 // unreadable returns the problem that the topic can't be read.
 func unreadable(err error) Problem {
-	w := status.Warning{Code: centreUnreadable, Severity: status.Failing, Title: "the reports can't be read from the centre"}
+	w := api.Warning{Code: centreUnreadable, Severity: api.Failing, Title: "the reports can't be read from the centre"}
 	if e, ok := errors.AsType[*Error](err); ok && e.Cure != "" {
 		w.Advice = strings.ToUpper(e.Cure[:1]) + e.Cure[1:] + "."
 	}
@@ -117,8 +117,8 @@ func unreadable(err error) Problem {
 
 // createTime returns the problem that the topic has the times of producers.
 func (r *Reader) createTime() Problem {
-	return ofTopic(status.Warning{
-		Code: reportTimes, Severity: status.Info, Title: "the reports have the times of the gateways, not of their arrival",
+	return ofTopic(api.Warning{
+		Code: reportTimes, Severity: api.Info, Title: "the reports have the times of the gateways, not of their arrival",
 		Advice: fmt.Sprintf("Gateways with a wrong clock may be shown as silent. Correct the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`.",
 			r.config.Brokers[0], r.topic),
 	}, "")
@@ -126,8 +126,8 @@ func (r *Reader) createTime() Problem {
 
 // sampled returns the problem that some offsets of the topic were not read.
 func (r *Reader) sampled(skipped int64) Problem {
-	return ofTopic(status.Warning{
-		Code: reportsSampled, Severity: status.Info, Title: "the topic is large, so only samples of its older reports were read",
+	return ofTopic(api.Warning{
+		Code: reportsSampled, Severity: api.Info, Title: "the topic is large, so only samples of its older reports were read",
 		Advice: fmt.Sprintf("A gateway that is silent or removed may be shown with an older report, or be missing if it reported only briefly. Compact the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact`.",
 			r.config.Brokers[0], r.topic),
 	}, "up to "+human.Plural(skipped, "report")+" skipped")
@@ -135,8 +135,8 @@ func (r *Reader) sampled(skipped int64) Problem {
 
 // allSilent returns the problem that either all gateways are silent, or the clock here is ahead.
 func allSilent(now time.Time) Problem {
-	return ofTopic(status.Warning{
-		Code: clockAhead, Severity: status.Warn, Title: "all gateways are silent, or the clock of this machine is wrong",
+	return ofTopic(api.Warning{
+		Code: clockAhead, Severity: api.Warn, Title: "all gateways are silent, or the clock of this machine is wrong",
 		Advice: fmt.Sprintf("The clock shows %s UTC. With --watch, it is compared with that of the centre when the next report arrives.", now.UTC().Format(time.DateTime)),
 	}, "")
 }

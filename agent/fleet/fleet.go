@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -50,7 +50,7 @@ type Fleet struct {
 
 // member is the latest report of a gateway.
 type member struct {
-	report *status.Report
+	report *api.Report
 	bytes  int                // of the report
 	seen   time.Time          // arrival of the latest record
 	others map[string]absence // gateways that the report lists as away or left, by name
@@ -118,13 +118,13 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	m.update(r, at)
 	f.history.add(&m.share, r, at)
 	for name, a := range m.others {
-		if other := f.members[status.ReportKey(r.Site, name, r.ID)]; a.isNews(other) {
+		if other := f.members[api.ReportKey(r.Site, name, r.ID)]; a.isNews(other) {
 			f.history.clear(&other.share, at)
 		}
 	}
 }
 
-func (m *member) update(r *status.Report, at time.Time) {
+func (m *member) update(r *api.Report, at time.Time) {
 	m.noteProcess(r)
 	before := m.others
 	m.report, m.seen, m.others = r, at, nil
@@ -146,7 +146,7 @@ func (m *member) update(r *status.Report, at time.Time) {
 }
 
 // noteProcess keeps the latest report if r is from another process. Boots without a clock may have the same start time.
-func (m *member) noteProcess(r *status.Report) {
+func (m *member) noteProcess(r *api.Report) {
 	switch {
 	case m.report == nil || r.Clock == "unset":
 		m.former, m.isShared = nil, false
@@ -195,21 +195,21 @@ func (f *Fleet) countInvalid(key string, err error, at time.Time, isOfAnySite bo
 }
 
 // parseReport returns the report in a record, or nil for a tombstone.
-func (f *Fleet) parseReport(key string, value []byte) (*status.Report, error) {
+func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 	if len(value) == 0 {
 		return nil, nil
 	}
-	if len(value) > status.ReportBytesMax {
-		return nil, fmt.Errorf("a report of %s, at most %s are accepted", human.Bytes(int64(len(value))), human.Bytes(status.ReportBytesMax))
+	if len(value) > api.ReportBytesMax {
+		return nil, fmt.Errorf("a report of %s, at most %s are accepted", human.Bytes(int64(len(value))), human.Bytes(api.ReportBytesMax))
 	}
-	r := &status.Report{}
+	r := &api.Report{}
 	err := json.Unmarshal(value, r) // a report of another version may have other types
 	var other struct{ Version int }
 	if err != nil && json.Unmarshal(value, &other) == nil {
 		r.Version = other.Version
 	}
-	if r.Version != status.ReportVersion && r.Version != 0 {
-		return nil, fmt.Errorf("a report of version %d, this program knows only version %d", r.Version, status.ReportVersion)
+	if r.Version != api.ReportVersion && r.Version != 0 {
+		return nil, fmt.Errorf("a report of version %d, this program knows only version %d", r.Version, api.ReportVersion)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("no report: %w", err)
@@ -222,10 +222,10 @@ func (f *Fleet) parseReport(key string, value []byte) (*status.Report, error) {
 }
 
 // limitLists leaves out the ends of lists that are longer than a gateway makes them.
-func limitLists(r *status.Report) {
-	r.Streams = r.Streams[:min(len(r.Streams), status.ReportStreamsMax)]
-	r.SiteOnly = r.SiteOnly[:min(len(r.SiteOnly), status.ReportStreamsMax)]
-	r.Warnings = r.Warnings[:min(len(r.Warnings), status.ReportWarningsMax)]
+func limitLists(r *api.Report) {
+	r.Streams = r.Streams[:min(len(r.Streams), api.ReportStreamsMax)]
+	r.SiteOnly = r.SiteOnly[:min(len(r.SiteOnly), api.ReportStreamsMax)]
+	r.Warnings = r.Warnings[:min(len(r.Warnings), api.ReportWarningsMax)]
 	for i := range r.Warnings {
 		w := &r.Warnings[i]
 		w.About = w.About[:min(len(w.About), metadata.MembersMax)]
@@ -238,14 +238,14 @@ func limitLists(r *status.Report) {
 }
 
 // checkReport returns an error for values that no gateway reports.
-func checkReport(key string, r *status.Report) error {
+func checkReport(key string, r *api.Report) error {
 	if r.Site == "" || r.Gateway == "" || r.Key() != key {
 		return fmt.Errorf("a report of %q under another key", r.Key())
 	}
 	if r.NextSeconds < 0 || r.NextSeconds > int(nextMax.Seconds()) {
 		return fmt.Errorf("next_seconds is %d", r.NextSeconds)
 	}
-	var streams status.Backlog
+	var streams api.Backlog
 	numbers := []int64{r.Backlog.Records, r.Backlog.Bytes, r.Devices, r.FreeBytes, int64(r.Leads), int64(r.UnderReplicated)}
 	for _, s := range r.Streams {
 		streams.Add(s.Backlog)
@@ -254,7 +254,7 @@ func checkReport(key string, r *status.Report) error {
 	if slices.Min(numbers) < 0 || slices.Max(numbers) > countMax {
 		return errors.New("a number is negative or too large")
 	}
-	if s := r.Forecast.Seconds; s < 0 || s > status.MaxForecastSeconds {
+	if s := r.Forecast.Seconds; s < 0 || s > api.MaxForecastSeconds {
 		return fmt.Errorf("the forecast is %d seconds", s)
 	}
 	rates := []float64{r.Rates.Received, r.Rates.Drained, r.Rates.DrainedBytes}
@@ -317,10 +317,10 @@ func (m *member) gateway(now time.Time, absent string) Gateway {
 }
 
 // aged returns a copy of the last report of a gateway that reports no more. Its records still wait, and grow older.
-func aged(r *status.Report, seconds float64) *status.Report {
+func aged(r *api.Report, seconds float64) *api.Report {
 	old := *r
 	old.Streams = slices.Clone(r.Streams)
-	age := func(b *status.Backlog) {
+	age := func(b *api.Backlog) {
 		if b.OldestSeconds >= 0 {
 			b.OldestSeconds += seconds
 		}
@@ -338,7 +338,7 @@ func (f *Fleet) absent() map[string]string {
 	states := map[string]string{}
 	for _, m := range f.members {
 		for name, a := range m.others {
-			if key := status.ReportKey(m.report.Site, name, m.report.ID); a.isNews(f.members[key]) && states[key] != Left {
+			if key := api.ReportKey(m.report.Site, name, m.report.ID); a.isNews(f.members[key]) && states[key] != Left {
 				states[key] = a.state
 			}
 		}

@@ -9,23 +9,23 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
 var start = time.Unix(1_800_000_000, 0)
 
 // report returns a report of a gateway with this backlog, which is of the stream mqtt.
-func report(site, gateway string, records int64) *status.Report {
-	b := status.Backlog{Records: records, Bytes: 100 * records, OldestSeconds: 7500}
+func report(site, gateway string, records int64) *api.Report {
+	b := api.Backlog{Records: records, Bytes: 100 * records, OldestSeconds: 7500}
 	if records == 0 {
 		b.OldestSeconds = -1
 	}
-	return &status.Report{Version: status.ReportVersion, Site: site, Gateway: gateway, NextSeconds: 60,
-		Backlog: b, Streams: []status.ReportStream{{Name: "mqtt", Backlog: b}}}
+	return &api.Report{Version: api.ReportVersion, Site: site, Gateway: gateway, NextSeconds: 60,
+		Backlog: b, Streams: []api.ReportStream{{Name: "mqtt", Backlog: b}}}
 }
 
-func add(t *testing.T, f *Fleet, r *status.Report, after time.Duration) {
+func add(t *testing.T, f *Fleet, r *api.Report, after time.Duration) {
 	t.Helper()
 	value, err := json.Marshal(r)
 	await.NoError(t, err)
@@ -56,7 +56,7 @@ func TestStates(t *testing.T) {
 	add(t, &f, report("b", "g2", 0), time.Second)
 	for _, step := range []struct {
 		after time.Duration
-		add   *status.Report
+		add   *api.Report
 		want  []string
 	}{
 		{60 * time.Second, away, []string{"a/g1 alive", "a/g2 dead", "a/g3 dead", "a/g4 left", "b/g2 alive"}},
@@ -107,7 +107,7 @@ func TestInvalidReports(t *testing.T) {
 		"infinite rate":  {"a/g", `{"version":1,"site":"a","gateway":"g","rates":{"received":1e308}}`, "a rate is negative or too large"},
 		"hot":            {"a/g", `{"version":1,"site":"a","gateway":"g","celsius":1e308}`, "a temperature, is too large"},
 		"later next one": {"a/g", `{"version":1,"site":"a","gateway":"g","next_seconds":86401}`, "next_seconds is 86401"},
-		"giant":          {"a/g", strings.Repeat(" ", status.ReportBytesMax+1), "at most 64K are accepted"},
+		"giant":          {"a/g", strings.Repeat(" ", api.ReportBytesMax+1), "at most 64K are accepted"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f.Add(test.key, []byte(test.value), start)
@@ -144,7 +144,7 @@ func TestUnreadIsNeverSafe(t *testing.T) {
 	for name, test := range map[string]struct {
 		gateways, bytes int
 		then            func(*Fleet)
-		code            status.Code
+		code            api.Code
 	}{
 		"too many gateways": {9, reportsMax, func(*Fleet) {}, unreadReports.Code},
 		"too many bytes":    {10, 3000, func(*Fleet) {}, unreadReports.Code},
@@ -181,9 +181,9 @@ func TestSites(t *testing.T) {
 		r := report(fmt.Sprintf("plant-%03d", i/3), fmt.Sprint("g", i%3), 0)
 		switch {
 		case i == 2999:
-			r.Warnings = warnings(status.DiskFullRefusing)
+			r.Warnings = warnings(api.DiskFullRefusing)
 		case i > 1500:
-			r.Warnings = warnings(status.CardWorn)
+			r.Warnings = warnings(api.CardWorn)
 		}
 		add(t, &f, r, 0)
 	}
@@ -209,12 +209,12 @@ func TestSites(t *testing.T) {
 func TestLargeReports(t *testing.T) {
 	limit(t, &reportsMax, 1<<20)
 	var f Fleet
-	large := func(name string) *status.Report {
+	large := func(name string) *api.Report {
 		r := report("a", name, 0)
-		r.Software = strings.Repeat("x", status.ReportBytesMax/2)
+		r.Software = strings.Repeat("x", api.ReportBytesMax/2)
 		return r
 	}
-	room := 2 * reportsMax / status.ReportBytesMax
+	room := 2 * reportsMax / api.ReportBytesMax
 	for i := range room {
 		add(t, &f, large(fmt.Sprint(i)), 0)
 	}
@@ -236,8 +236,8 @@ func TestHostileReports(t *testing.T) {
 		r := report("a", fmt.Sprint("g", i), countMax)
 		r.Backlog.Bytes, r.Rates.Drained, r.Streams = countMax, 5e-324, nil
 		for n := range 300 {
-			r.Streams = append(r.Streams, status.ReportStream{Name: fmt.Sprint("s", i, "-", n)})
-			r.Warnings = append(r.Warnings, status.ActiveWarning{Warning: status.Warning{Code: status.Code(fmt.Sprint(i, "-", n))}})
+			r.Streams = append(r.Streams, api.ReportStream{Name: fmt.Sprint("s", i, "-", n)})
+			r.Warnings = append(r.Warnings, api.ActiveWarning{Warning: api.Warning{Code: api.Code(fmt.Sprint(i, "-", n))}})
 			r.Away = append(r.Away, fmt.Sprint("x", n))
 		}
 		f.Add(r.Key(), mustMarshal(t, r), start)
@@ -249,7 +249,7 @@ func TestHostileReports(t *testing.T) {
 	if len(v.Problems) != 1 || v.Problems[0].Code != unknownWarning.Code {
 		t.Errorf("got %d problems, want one for all unknown codes", len(v.Problems))
 	}
-	if got, most := len(v.Sites[0].Streams), 100*status.ReportStreamsMax; got != most {
+	if got, most := len(v.Sites[0].Streams), 100*api.ReportStreamsMax; got != most {
 		t.Errorf("got %d streams, want %d", got, most)
 	}
 }
@@ -276,15 +276,15 @@ func points(h History, n int) string {
 
 func TestHistory(t *testing.T) {
 	var f Fleet
-	send := func(site, gateway string, slot int, in, out float64, waiting int64, change ...func(*status.Report)) {
+	send := func(site, gateway string, slot int, in, out float64, waiting int64, change ...func(*api.Report)) {
 		r := report(site, gateway, waiting)
-		r.Rates = status.Rates{Received: in, Drained: out}
+		r.Rates = api.Rates{Received: in, Drained: out}
 		for _, c := range change {
 			c(r)
 		}
 		add(t, &f, r, time.Duration(slot)*HistoryStep)
 	}
-	seldom := func(r *status.Report) { r.NextSeconds = 900 }
+	seldom := func(r *api.Report) { r.NextSeconds = 900 }
 	send("a", "g1", 0, 1, 1, 99)
 	send("a", "g1", 0, 3, 1, 10) // the mean of the rates, and the latest number
 	send("b", "g1", 0, 7, 0, 5)  // its last report: the records still wait, but it has no rate any more
@@ -292,7 +292,7 @@ func TestHistory(t *testing.T) {
 	send("a", "g1", 3, 2, 0, 20)
 	send("a", "g2", 3, 2, 0, 100)
 	send("c", "g1", 3, 1, 1, 0, seldom)
-	send("a", "g1", 4, 4, 0, 120, func(r *status.Report) { r.Away = []string{"g2"} }) // it leads the partitions of g2 now
+	send("a", "g1", 4, 4, 0, 120, func(r *api.Report) { r.Away = []string{"g2"} }) // it leads the partitions of g2 now
 	now := start.Add(5 * HistoryStep)
 	for site, want := range map[string]string{
 		"":     "- 10/2/15 1/1/15 1/1/15 5/1/125 4/0/125",

@@ -3,7 +3,7 @@ package fleet
 import (
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 // Limits of the history. A series takes 4.6 kB.
@@ -54,7 +54,7 @@ type share struct {
 func slotOf(t time.Time) int64 { return t.Unix() / int64(HistoryStep/time.Second) }
 
 // add adds the report of the gateway with this share.
-func (h *history) add(s *share, r *status.Report, at time.Time) {
+func (h *history) add(s *share, r *api.Report, at time.Time) {
 	if h.all == nil {
 		h.all, h.sites = &series{}, map[string]*series{}
 	}

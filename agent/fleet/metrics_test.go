@@ -6,14 +6,14 @@ import (
 	"strings"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
 func TestWriteMetrics(t *testing.T) {
 	worn := report("a", "g1", 5)
-	worn.Warnings = []status.ActiveWarning{{Warning: status.CardWorn.Warning()}}
-	worn.Forecast = status.Forecast{State: status.ForecastFilling, Seconds: 900}
+	worn.Warnings = []api.ActiveWarning{{Warning: api.CardWorn.Warning()}}
+	worn.Forecast = api.Forecast{State: api.ForecastFilling, Seconds: 900}
 	v := NewView(start, "", []Gateway{
 		{Site: "a", Name: "g1", State: Alive, SeenSeconds: 2.5, Report: worn},
 		{Site: "a", Name: "g2", State: Alive, Report: report("a", "g2", 7)},

@@ -6,11 +6,11 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 // namesake returns a report of the gateway a/pi, whose process has started at a second.
-func namesake(id string, started int) *status.Report {
+func namesake(id string, started int) *api.Report {
 	r := report("a", "pi", 0)
 	r.ID, r.Started = id, time.Unix(int64(started), 0)
 	return r
@@ -19,14 +19,14 @@ func namesake(id string, started int) *status.Report {
 // A silent gateway is not hidden behind a living one of the same name.
 func TestNamesakes(t *testing.T) {
 	for name, c := range map[string]struct {
-		dead, living *status.Report
+		dead, living *api.Report
 		want         []string
 	}{
 		"two IDs": {namesake("01", 1), namesake("02", 1), []string{"a/pi@01 silent", "a/pi@02 alive"}},
 		"one ID":  {namesake("01", 1), namesake("01", 2), []string{"a/pi@01 (Jan 1 00:00:01) silent", "a/pi@01 (Jan 1 00:00:02) alive"}},
 	} {
 		var f Fleet
-		for i, r := range []*status.Report{c.living, c.dead, c.living} {
+		for i, r := range []*api.Report{c.living, c.dead, c.living} {
 			add(t, &f, r, time.Duration(i)*time.Second)
 		}
 		add(t, &f, c.living, time.Hour)

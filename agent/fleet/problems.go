@@ -8,14 +8,14 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 
 // Problem is one cause, with the gateways that have it, and the warnings that follow from it. Its severity is the worst among them.
 type Problem struct {
-	status.Warning
+	api.Warning
 	Headline     string     `json:"headline"`          // Title with its subject, such as "gateway-3 is down"
 	Seconds      float64    `json:"seconds"`           // since its first gateway has it; -1 if that is unknown
 	Facts        []string   `json:"facts"`             // Gateways for people, in a few lines
@@ -38,62 +38,62 @@ type Affected struct {
 
 // Warnings that no gateway reports itself.
 var (
-	silentGateway = status.Warning{
-		Code: "GATEWAY_SILENT", Severity: status.Failing, Title: "a gateway does not report",
+	silentGateway = api.Warning{
+		Code: "GATEWAY_SILENT", Severity: api.Failing, Title: "a gateway does not report",
 		Advice: "Check its power, its network and its uplink. Records that it has confirmed are waiting on its flash.",
 	}
-	stoppedGateway = status.Warning{
-		Code: "GATEWAY_STOPPED", Severity: status.Info, Title: "a gateway is stopped",
+	stoppedGateway = api.Warning{
+		Code: "GATEWAY_STOPPED", Severity: api.Info, Title: "a gateway is stopped",
 		Advice: "Start it again, or replace it: see docs/replace.md.",
 	}
-	sameName = status.Warning{
-		Code: "GATEWAYS_SAME_NAME", Severity: status.Warn, Title: "gateways have the same name",
+	sameName = api.Warning{
+		Code: "GATEWAYS_SAME_NAME", Severity: api.Warn, Title: "gateways have the same name",
 		Advice: "Give each its own site and name in [gateway] of its configuration, and restart it. The waiting records of a replaced card are only " +
 			"on that card. To delete its row: `echo 'SITE/GATEWAY@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`.",
 	}
-	invalidReport = status.Warning{
-		Code: "REPORT_INVALID", Severity: status.Warn, Title: "a gateway's report can't be read",
+	invalidReport = api.Warning{
+		Code: "REPORT_INVALID", Severity: api.Warn, Title: "a gateway's report can't be read",
 		Advice: "If the gateway is newer than this program, update this program. If no gateway has this name, another program writes to the topic of the reports.",
 	}
-	unknownWarning = status.Warning{
-		Code: "WARNING_UNKNOWN", Severity: status.Warn, Title: "a gateway has a warning that this program does not know",
+	unknownWarning = api.Warning{
+		Code: "WARNING_UNKNOWN", Severity: api.Warn, Title: "a gateway has a warning that this program does not know",
 		Advice: "The gateway is newer than this program. It has the cure: `cistern status`.",
 	}
-	unknownNote   = status.Warning{Code: "NOTE_UNKNOWN", Severity: status.Info, Title: "a gateway has a note that this program does not know", Advice: unknownWarning.Advice}
-	unreadReports = status.Warning{
-		Code: "REPORTS_UNREAD", Severity: status.Failing, Title: "not all reports are read",
+	unknownNote   = api.Warning{Code: "NOTE_UNKNOWN", Severity: api.Info, Title: "a gateway has a note that this program does not know", Advice: unknownWarning.Advice}
+	unreadReports = api.Warning{
+		Code: "REPORTS_UNREAD", Severity: api.Failing, Title: "not all reports are read",
 		Advice: "The gateways that are left out may have any problem. Show one site at a time with --site, or delete the reports of gateways that no longer exist.",
 	}
 )
 
 // absences has the warning for each state of a gateway that is not alive.
-var absences = map[string]status.Warning{Silent: silentGateway, Dead: status.GatewayDead.Warning(), Left: stoppedGateway}
+var absences = map[string]api.Warning{Silent: silentGateway, Dead: api.GatewayDead.Warning(), Left: stoppedGateway}
 
 // lastingCodes are the warnings that still count when their gateway is dead or has left: only it knows them. The other gateways know
 // the rest better.
-var lastingCodes = slices.Concat(status.LossCodes, uncountedRiskCodes, []status.Code{status.RecordsParked})
+var lastingCodes = slices.Concat(api.LossCodes, uncountedRiskCodes, []api.Code{api.RecordsParked})
 
 // unknownCodes are the problems behind which any other may hide.
-var unknownCodes = []status.Code{silentGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, centreUnreadable, stillReading}
+var unknownCodes = []api.Code{silentGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, centreUnreadable, stillReading}
 
 // causes has the warnings that may follow from another one at the same site. If several causes fit, the first one is taken. No cause
 // is a consequence.
 var causes = func() []cause {
-	ofCard := []status.Code{status.MessagesUnconfirmed, status.RecordsParked, status.UnderReplicated}
-	ofAbsence := append([]status.Code{status.SiteNoQuorum, status.PartitionLeaderless, status.GatewayFenced, status.AddressVacant, status.OrphansUnreplicated}, ofCard...)
-	ofUplink := []status.Code{status.DiskNearlyFull, status.TimeLimitNear}
+	ofCard := []api.Code{api.MessagesUnconfirmed, api.RecordsParked, api.UnderReplicated}
+	ofAbsence := append([]api.Code{api.SiteNoQuorum, api.PartitionLeaderless, api.GatewayFenced, api.AddressVacant, api.OrphansUnreplicated}, ofCard...)
+	ofUplink := []api.Code{api.DiskNearlyFull, api.TimeLimitNear}
 	return []cause{
-		{status.StoreLatched, ofCard}, {status.DiskFullRefusing, append(ofCard, status.ShareUsedUp)},
-		{status.GatewayDead, ofAbsence}, {stoppedGateway.Code, ofAbsence}, {status.LinkBroken, ofAbsence},
-		{status.CardSlow, ofCard}, {status.ReplicaStopped, ofCard},
-		{status.UplinkDown, ofUplink}, {status.DrainStopped, ofUplink}, {status.DrainPaused, ofUplink}, {status.BudgetSpent, ofUplink},
-		{status.FallingBehind, ofUplink},
+		{api.StoreLatched, ofCard}, {api.DiskFullRefusing, append(ofCard, api.ShareUsedUp)},
+		{api.GatewayDead, ofAbsence}, {stoppedGateway.Code, ofAbsence}, {api.LinkBroken, ofAbsence},
+		{api.CardSlow, ofCard}, {api.ReplicaStopped, ofCard},
+		{api.UplinkDown, ofUplink}, {api.DrainStopped, ofUplink}, {api.DrainPaused, ofUplink}, {api.BudgetSpent, ofUplink},
+		{api.FallingBehind, ofUplink},
 	}
 }()
 
 type cause struct {
-	code         status.Code
-	consequences []status.Code
+	code         api.Code
+	consequences []api.Code
 }
 
 // findProblems returns the problems of one site, most urgent first. more has those that are not in the reports.
@@ -120,7 +120,7 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 			p.Severity = worse(p.Severity, c.Severity)
 		}
 		if p.Code == stoppedGateway.Code && (len(p.Gateways) == len(gateways) || slices.ContainsFunc(gateways, Gateway.hasLeftRecords)) {
-			p.Severity = worse(p.Severity, status.Warn)
+			p.Severity = worse(p.Severity, api.Warn)
 		}
 	}
 	sortProblems(all)
@@ -142,7 +142,7 @@ func (g *Gateway) addFaults(all []Problem, now time.Time, site []Gateway) []Prob
 	}
 	for _, w := range g.Report.Warnings {
 		isOutOfDate := (g.State == Left || g.State == Dead) && !slices.Contains(lastingCodes, w.Code)
-		if isOutOfDate || w.Code == status.GatewayDead {
+		if isOutOfDate || w.Code == api.GatewayDead {
 			continue
 		}
 		age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
@@ -169,7 +169,7 @@ func isMember(site []Gateway, name string) bool {
 
 // causeOf returns the index of the problem from which a warning follows, or -1. A warning that names its gateway follows only
 // from a problem of that gateway.
-func causeOf(all []Problem, code status.Code, a Affected) int {
+func causeOf(all []Problem, code api.Code, a Affected) int {
 	for _, c := range causes {
 		if !slices.Contains(c.consequences, code) {
 			continue
@@ -182,7 +182,7 @@ func causeOf(all []Problem, code status.Code, a Affected) int {
 }
 
 // addAffected adds a gateway to the problem with this warning, once. The gateway's own word replaces that of another one.
-func addAffected(all []Problem, w status.Warning, a Affected) []Problem {
+func addAffected(all []Problem, w api.Warning, a Affected) []Problem {
 	i := index(all, w.Code)
 	if i < 0 {
 		return append(all, Problem{Warning: w, Gateways: []Affected{a}})
@@ -226,7 +226,7 @@ func splitBySite(problems []Problem) (ofSite map[string][]Problem, rest []Proble
 	return ofSite, rest
 }
 
-func index(all []Problem, code status.Code) int {
+func index(all []Problem, code api.Code) int {
 	for i := range all {
 		if all[i].Code == code {
 			return i
@@ -258,7 +258,7 @@ func withConsequences(all []Problem) iter.Seq[*Problem] {
 }
 
 // worstOf returns the worst severity of the problems and consequences with one of these codes, or "" without any.
-func worstOf(all []Problem, codes []status.Code) (worst status.Severity) {
+func worstOf(all []Problem, codes []api.Code) (worst api.Severity) {
 	for p := range withConsequences(all) {
 		if slices.Contains(codes, p.Code) {
 			worst = worse(worst, p.Severity)
@@ -267,19 +267,19 @@ func worstOf(all []Problem, codes []status.Code) (worst status.Severity) {
 	return worst
 }
 
-func hasAny(all []Problem, codes []status.Code) bool { return worstOf(all, codes) != "" }
+func hasAny(all []Problem, codes []api.Code) bool { return worstOf(all, codes) != "" }
 
 // isOfGateway reports whether the fault of a warning is in a gateway. Otherwise the gateway merely notices it.
-func isOfGateway(c status.Code) bool {
-	return !slices.Contains(status.IntakeCodes, c) && !slices.Contains(status.UplinkCodes, c)
+func isOfGateway(c api.Code) bool {
+	return !slices.Contains(api.IntakeCodes, c) && !slices.Contains(api.UplinkCodes, c)
 }
 
 // ownSeverities returns the severity of each gateway of a site that has a fault, by name.
-func ownSeverities(problems []Problem) map[string]status.Severity {
-	all := map[string]status.Severity{}
+func ownSeverities(problems []Problem) map[string]api.Severity {
+	all := map[string]api.Severity{}
 	for _, p := range problems {
 		for _, a := range p.Gateways {
-			if p.Severity != status.Info && isOfGateway(p.Code) {
+			if p.Severity != api.Info && isOfGateway(p.Code) {
 				all[a.Name] = worse(all[a.Name], p.Severity)
 			}
 		}
@@ -316,12 +316,12 @@ func renameNamesakes(now time.Time, all []Gateway) Problem {
 
 // ownWarning returns a reported warning in the words of this program. Anybody who may write reports could otherwise advise
 // the operator in its name, or make up any number of problems. So all unknown codes are one problem, and their words are its detail.
-func ownWarning(w *status.ActiveWarning) (own status.Warning, detail string) {
+func ownWarning(w *api.ActiveWarning) (own api.Warning, detail string) {
 	if w.Code.Rank() >= 0 {
 		return w.Code.Warning(), w.Detail
 	}
 	own = unknownWarning
-	if w.Severity == status.Info {
+	if w.Severity == api.Info {
 		own = unknownNote
 	}
 	return own, fmt.Sprintf("%s, %q: %s", w.Code, w.Title, w.Detail)
@@ -346,11 +346,11 @@ func sortProblems(all []Problem) {
 }
 
 // severityRank returns a smaller number for a worse severity.
-func severityRank(s status.Severity) int {
-	return slices.Index([]status.Severity{status.Failing, status.Warn, status.Info, ""}, s)
+func severityRank(s api.Severity) int {
+	return slices.Index([]api.Severity{api.Failing, api.Warn, api.Info, ""}, s)
 }
 
-func worse(a, b status.Severity) status.Severity {
+func worse(a, b api.Severity) api.Severity {
 	if severityRank(b) < severityRank(a) {
 		return b
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -62,7 +62,7 @@ func (c centre) reader(config kafka.Config) *Reader {
 }
 
 // produce sends the reports in one batch for each partition.
-func (c centre) produce(client *kgo.Client, reports ...*status.Report) {
+func (c centre) produce(client *kgo.Client, reports ...*api.Report) {
 	c.t.Helper()
 	var records []*kgo.Record
 	for _, r := range reports {
@@ -208,7 +208,7 @@ func checkError(t *testing.T, r *Reader, fault, cure string) {
 }
 
 // appended returns a batch as a broker with LogAppendTime stores it.
-func appended(t *testing.T, r *status.Report, offset int64, at time.Time) []byte {
+func appended(t *testing.T, r *api.Report, offset int64, at time.Time) []byte {
 	t.Helper()
 	value, err := json.Marshal(r)
 	await.NoError(t, err)
@@ -312,7 +312,7 @@ func TestLargeTopicIsSampled(t *testing.T) {
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(kmsg.Fetch.Int16(), 4)
 	c := newCentre(t, 1, "LogAppendTime", kfake.NumBrokers(1), kfake.MaxVersions(versions))
-	var reports []*status.Report
+	var reports []*api.Report
 	for i := range rounds {
 		reports = append(reports, report("a", "always", 0))
 		switch {

@@ -4,12 +4,12 @@ import (
 	"slices"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 // Members returns the gateways of a site with their states from gossip, which knows more than their reports. A member that is alive
 // and not in reported is silent. isFormed means that members without an ID were removed, or have not joined yet.
-func Members(site string, members []status.Member, isFormed bool, reported []Gateway) (all []Gateway) {
+func Members(site string, members []api.Member, isFormed bool, reported []Gateway) (all []Gateway) {
 	for _, m := range members {
 		g := Gateway{Site: site, Name: m.Name, State: Silent, SeenSeconds: -1}
 		if i := slices.IndexFunc(reported, func(o Gateway) bool { return o.Name == m.Name }); i >= 0 {
@@ -19,14 +19,14 @@ func Members(site string, members []status.Member, isFormed bool, reported []Gat
 			continue
 		}
 		switch {
-		case m.State == status.MemberLeft:
+		case m.State == api.MemberLeft:
 			g.State, g.Report = Left, withoutBacklog(g.Report)
 		case m.IsDead():
 			g.State = Dead
 		case g.State != Alive:
 			g.State = Silent
 		}
-		if (g.State == Left || m.State == status.MemberDead) && !m.Since.IsZero() {
+		if (g.State == Left || m.State == api.MemberDead) && !m.Since.IsZero() {
 			g.SeenSeconds = time.Since(m.Since).Seconds()
 		}
 		all = append(all, g)
@@ -35,17 +35,17 @@ func Members(site string, members []status.Member, isFormed bool, reported []Gat
 }
 
 // withoutBacklog returns a copy of the report of a gateway that has stopped. Others lead its partitions now.
-func withoutBacklog(r *status.Report) *status.Report {
+func withoutBacklog(r *api.Report) *api.Report {
 	if r == nil {
 		return nil
 	}
 	left := *r
-	left.Backlog, left.Streams = status.Backlog{OldestSeconds: -1}, nil
+	left.Backlog, left.Streams = api.Backlog{OldestSeconds: -1}, nil
 	return &left
 }
 
 // SiteView returns the view of a site from the documents of its gateways. own is that of the gateway that knows the members.
-func SiteView(own *status.Document, others []*status.Document) View {
+func SiteView(own *api.Document, others []*api.Document) View {
 	var all []Gateway
 	for _, d := range others {
 		all = append(all, gatewayOf(d))
@@ -54,22 +54,22 @@ func SiteView(own *status.Document, others []*status.Document) View {
 }
 
 // OwnSummary returns the verdict of one gateway's document. Other gateways that are alive count as without warnings.
-func OwnSummary(d *status.Document) status.Summary {
+func OwnSummary(d *api.Document) api.Summary {
 	var others []Gateway
-	for _, name := range d.Site.Names(func(m *status.Member) bool { return !m.Self && !m.IsDead() && m.State != status.MemberLeft }) {
+	for _, name := range d.Site.Names(func(m *api.Member) bool { return !m.Self && !m.IsDead() && m.State != api.MemberLeft }) {
 		others = append(others, Gateway{Site: d.Gateway.Site, Name: name, State: Alive})
 	}
 	return viewOf(d, others).Summary
 }
 
 // gatewayOf returns the gateway of a document. Unlike a report that was sent, it has all warnings with their whole details.
-func gatewayOf(d *status.Document) Gateway {
-	r := status.NewReport(d, time.Minute)
+func gatewayOf(d *api.Document) Gateway {
+	r := api.NewReport(d, time.Minute)
 	r.Warnings, r.MoreWarnings = d.Warnings(), 0
 	return Gateway{Site: r.Site, Name: r.Gateway, State: Alive, Report: r}
 }
 
-func viewOf(own *status.Document, others []Gateway) View {
+func viewOf(own *api.Document, others []Gateway) View {
 	site, all := own.Gateway.Site, []Gateway{gatewayOf(own)}
 	if s := own.Site; s != nil && s.Self() != nil && !s.Quorum.Removed { // the members of a removed gateway are out of date
 		all = append(all, others...)

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
 )
@@ -27,18 +27,18 @@ const (
 )
 
 // verdict returns the worst problem, and what the problems mean for messages. They are sorted.
-func (s scope) verdict(problems []Problem) status.Summary {
+func (s scope) verdict(problems []Problem) api.Summary {
 	n := 0
-	for n < len(problems) && problems[n].Severity != status.Info {
+	for n < len(problems) && problems[n].Severity != api.Info {
 		n++
 	}
 	switch {
 	case len(s.gateways) == 0 && n == 0:
-		return status.Summary{Text: "No gateway has reported yet.", Severity: status.Warn}
+		return api.Summary{Text: "No gateway has reported yet.", Severity: api.Warn}
 	case n == 0 && s.isUnread:
-		return status.Summary{Text: "Its state is unknown.", Severity: status.Warn}
+		return api.Summary{Text: "Its state is unknown.", Severity: api.Warn}
 	case n == 0:
-		return status.Summary{Text: "All is well. " + s.progress(), IsWell: true}
+		return api.Summary{Text: "All is well. " + s.progress(), IsWell: true}
 	}
 	cause := s.headline(&problems[0])
 	if strings.HasPrefix(cause, problems[0].Title) { // not a name
@@ -51,7 +51,7 @@ func (s scope) verdict(problems []Problem) status.Summary {
 		}
 		cause += second
 	}
-	return status.Summary{Text: cause + ". " + s.effect(problems), Severity: problems[0].Severity}
+	return api.Summary{Text: cause + ". " + s.effect(problems), Severity: problems[0].Severity}
 }
 
 // progress describes the messages of gateways without a problem. A replica may still be catching up, or a gateway restarting.
@@ -62,7 +62,7 @@ func (s scope) progress() string {
 		return oneCopyText(durability.OneCopy)
 	case durability.FewCopies > 0:
 		return messagesAre(durability.FewCopies) + " not fully replicated yet."
-	case durability != status.Durability{}:
+	case durability != api.Durability{}:
 		return "Some replicas are not in sync yet."
 	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != drain.UplinkNone }):
 		return "Messages are safe here, but no centre is configured."
@@ -82,43 +82,43 @@ func (s scope) effect(problems []Problem) string {
 		return strings.TrimSpace(harm + " " + oneCopyText(durability.OneCopy))
 	case harm != "":
 		return harm
-	case hasAny(problems, status.IntakeCodes) && durability == status.Durability{}:
+	case hasAny(problems, api.IntakeCodes) && durability == api.Durability{}:
 		return "Stored messages are safe."
 	}
 	return "Nothing is lost."
 }
 
 // harm returns the worst that has happened to messages, or may have. It returns "" if all are known to be within reach.
-func (s scope) harm(problems []Problem, d status.Durability) string {
+func (s scope) harm(problems []Problem, d api.Durability) string {
 	switch {
-	case hasAny(problems, status.LossCodes) && d.Lost > 1:
+	case hasAny(problems, api.LossCodes) && d.Lost > 1:
 		return "About " + human.Plural(d.Lost, "message") + " were lost."
-	case hasAny(problems, status.LossCodes):
+	case hasAny(problems, api.LossCodes):
 		return "Messages were lost."
 	case isCounted(d.MaybeLost) && !hasAny(problems, uncountedRiskCodes):
 		return "Up to " + human.Plural(d.MaybeLost.Records, "message") + " may be lost."
-	case hasAny(problems, status.RiskCodes), d.MaybeLost != status.Bound{}:
+	case hasAny(problems, api.RiskCodes), d.MaybeLost != api.Bound{}:
 		return "Messages may be lost."
-	case hasAny(problems, status.RefusalCodes):
+	case hasAny(problems, api.RefusalCodes):
 		return strings.TrimSpace("New messages are refused. " + outOfReachText(d))
 	case s.isUnread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
 		return "The state is not fully known."
 	}
 	isAway := s.sums.Alive < s.sums.Gateways
-	if hasAny(problems, status.OutOfReachCodes) || isAway && s.any((*Gateway).hasOutOfReach) {
+	if hasAny(problems, api.OutOfReachCodes) || isAway && s.any((*Gateway).hasOutOfReach) {
 		d.OutOfReach.IsUnknown = d.OutOfReach.IsUnknown || d.OutOfReach.Records == 0
 	}
 	return outOfReachText(d)
 }
 
-func isCounted(b status.Bound) bool { return b.Records > 0 && !b.IsUnknown }
+func isCounted(b api.Bound) bool { return b.Records > 0 && !b.IsUnknown }
 
 // outOfReachText describes the messages that are only on gateways that are away, or returns "" if there are none.
-func outOfReachText(d status.Durability) string {
+func outOfReachText(d api.Durability) string {
 	switch {
 	case isCounted(d.OutOfReach) && !d.MayBeAway:
 		return "Up to " + messagesAre(d.OutOfReach.Records) + " out of reach."
-	case d.OutOfReach != status.Bound{}:
+	case d.OutOfReach != api.Bound{}:
 		return "Some messages are out of reach."
 	case d.MayBeAway:
 		return "Some messages may be out of reach."
@@ -127,11 +127,11 @@ func outOfReachText(d status.Durability) string {
 }
 
 // uncountedRiskCodes are the risks whose records status.Durability does not count.
-var uncountedRiskCodes = slices.DeleteFunc(slices.Clone(status.RiskCodes), func(c status.Code) bool { return c == status.RecordsGivenUp })
+var uncountedRiskCodes = slices.DeleteFunc(slices.Clone(api.RiskCodes), func(c api.Code) bool { return c == api.RecordsGivenUp })
 
 // durability returns the counts of all gateways that are alive. The others' reports are out of date, except for their losses.
-func (s scope) durability() (sum status.Durability) {
-	sites := map[string]status.Durability{}
+func (s scope) durability() (sum api.Durability) {
+	sites := map[string]api.Durability{}
 	for i := range s.gateways {
 		g := &s.gateways[i]
 		if g.Report == nil {
@@ -139,7 +139,7 @@ func (s scope) durability() (sum status.Durability) {
 		}
 		own, ofSite := g.Report.Durability, sites[g.Site]
 		if g.State != Alive {
-			own = status.Durability{Lost: own.Lost}
+			own = api.Durability{Lost: own.Lost}
 		}
 		ofSite.Merge(own)
 		sites[g.Site] = ofSite
@@ -176,7 +176,7 @@ func (s scope) any(holds func(*Gateway) bool) bool {
 // hasUnlisted reports whether the gateway's report may have left out a loss.
 func (g *Gateway) hasUnlisted() bool {
 	r := g.Report
-	return r != nil && r.MoreWarnings > 0 && len(r.Warnings) > 0 && r.Warnings[len(r.Warnings)-1].Code.Rank() < status.RecordsDropped.Rank()
+	return r != nil && r.MoreWarnings > 0 && len(r.Warnings) > 0 && r.Warnings[len(r.Warnings)-1].Code.Rank() < api.RecordsDropped.Rank()
 }
 
 // hasOutOfReach reports whether the gateway is away with records that no other one has, or knows of such records.
@@ -184,7 +184,7 @@ func (g *Gateway) hasOutOfReach() bool {
 	if g.State == Alive {
 		return g.Report != nil && g.Report.Leaderless > 0
 	}
-	return g.hasLeftRecords() || g.warns(status.RecordsParked)
+	return g.hasLeftRecords() || g.warns(api.RecordsParked)
 }
 
 // hasLeftRecords reports whether the gateway has stopped with waiting records that it could not hand over.

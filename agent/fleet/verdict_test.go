@@ -7,13 +7,13 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 )
 
-func warnings(codes ...status.Code) (all []status.ActiveWarning) {
+func warnings(codes ...api.Code) (all []api.ActiveWarning) {
 	for _, c := range codes {
-		all = append(all, status.ActiveWarning{Warning: c.Warning()})
+		all = append(all, api.ActiveWarning{Warning: c.Warning()})
 	}
 	return all
 }
@@ -31,32 +31,32 @@ func newTestSite(name string) (s site) {
 }
 
 // warn adds a warning to gateways, by their numbers.
-func (s site) warn(c status.Code, subject status.Subject, numbers ...int) {
+func (s site) warn(c api.Code, subject api.Subject, numbers ...int) {
 	for _, n := range numbers {
 		r := s[n-1].Report
-		r.Warnings = append(r.Warnings, status.ActiveWarning{Warning: c.Warning(), Subject: subject})
+		r.Warnings = append(r.Warnings, api.ActiveWarning{Warning: c.Warning(), Subject: subject})
 	}
 }
 
-var own status.Subject
+var own api.Subject
 
-func about(gateways ...string) status.Subject { return status.Subject{About: gateways} }
+func about(gateways ...string) api.Subject { return api.Subject{About: gateways} }
 
 func (s site) kill() {
 	s[2].State = Dead
-	s.warn(status.GatewayDead, own, 1, 2)
-	s.warn(status.UnderReplicated, about("g3"), 1, 2)
+	s.warn(api.GatewayDead, own, 1, 2)
+	s.warn(api.UnderReplicated, about("g3"), 1, 2)
 }
 
 func (s site) refuse(user string) {
-	s.warn(status.DevicesRefused, status.Subject{Device: "valve-3", User: user}, 2)
+	s.warn(api.DevicesRefused, api.Subject{Device: "valve-3", User: user}, 2)
 }
 
 func (s site) cut() {
 	for _, g := range s {
 		g.Report.Uplink = drain.UplinkDown
 	}
-	s.warn(status.UplinkDown, own, 1, 2, 3)
+	s.warn(api.UplinkDown, own, 1, 2, 3)
 }
 
 // sketch returns what a view marks: its boxes with their consequences and commands, its gateways, and the stages of its way.
@@ -79,7 +79,7 @@ func sketch(v *View) string {
 	}
 	way := ""
 	for _, s := range []Stage{v.Way.Devices, v.Way.In, v.Way.Gateways, v.Way.Out, v.Way.Centre} {
-		way += map[status.Severity]string{"": ".", status.Info: "-", status.Warn: "!", status.Failing: "x"}[s.Severity]
+		way += map[api.Severity]string{"": ".", api.Info: "-", api.Warn: "!", api.Failing: "x"}[s.Severity]
 	}
 	return strings.Join(append(all, way), "; ")
 }
@@ -91,10 +91,10 @@ func TestVerdict(t *testing.T) {
 		verdict, sketch string
 	}{
 		"healthy": {func(site) {}, "All is well. All messages are safe.", "....."},
-		"a note":  {func(s site) { s.warn(status.ClockUnsynced, own, 1) }, "All is well. All messages are safe.", "info CLOCK_UNSYNCED; ....."},
-		"evacuated": {func(s site) { s.warn(status.GatewayEvacuated, own, 2) },
+		"a note":  {func(s site) { s.warn(api.ClockUnsynced, own, 1) }, "All is well. All messages are safe.", "info CLOCK_UNSYNCED; ....."},
+		"evacuated": {func(s site) { s.warn(api.GatewayEvacuated, own, 2) },
 			"All is well. All messages are safe.", "info GATEWAY_EVACUATED $ cistern site evacuate g2 --undo; ....."},
-		"catching up": {func(s site) { s[0].Report.Backlog = status.Backlog{Records: 3600, OldestSeconds: 61} },
+		"catching up": {func(s site) { s[0].Report.Backlog = api.Backlog{Records: 3600, OldestSeconds: 61} },
 			"All is well. 3,600 messages are waiting.", "....."},
 		"no centre": {func(s site) {
 			for _, g := range s {
@@ -102,28 +102,28 @@ func TestVerdict(t *testing.T) {
 			}
 		}, "All is well. Messages are safe here, but no centre is configured.", "...--"},
 		"dead": {site.kill, "g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
-		"dead, and another one lags": {func(s site) { s.kill(); s.warn(status.UnderReplicated, about("g2"), 1) },
+		"dead, and another one lags": {func(s site) { s.kill(); s.warn(api.UnderReplicated, about("g2"), 1) },
 			"g3 is down, and replicas are out of sync (g2). Nothing is lost.", dead + "warning UNDER_REPLICATED; g2 warning; g3 warning; ..!.."},
-		"dead, as 0.9.0 reports it": {func(s site) { s[2].State = Dead; s.warn(status.UnderReplicated, own, 1, 2) },
+		"dead, as 0.9.0 reports it": {func(s site) { s[2].State = Dead; s.warn(api.UnderReplicated, own, 1, 2) },
 			"g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
 		"dead with the only replica": {func(s site) { s.kill(); s[0].Report.Leaderless = 1 }, "g3 is down. Some messages are out of reach.", dead + "g3 warning; ..!.."},
-		"dead with parked records": {func(s site) { s.kill(); s.warn(status.RecordsParked, own, 3) },
+		"dead with parked records": {func(s site) { s.kill(); s.warn(api.RecordsParked, own, 3) },
 			"g3 is down. Some messages are out of reach.", "warning GATEWAY_DEAD +RECORDS_PARKED +UNDER_REPLICATED $ cistern site invite; " + "g3 warning; ..!.."},
-		"dead after a loss": {func(s site) { s.kill(); s.warn(status.RecordsLost, own, 3) },
+		"dead after a loss": {func(s site) { s.kill(); s.warn(api.RecordsLost, own, 3) },
 			"g3 is down, and a card lost confirmed records (g3). Messages were lost.", dead + "warning RECORDS_LOST $ cistern dismiss; g3 warning; ..!.."},
-		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(status.SiteNoQuorum, own, 1) },
+		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(api.SiteNoQuorum, own, 1) },
 			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DEAD +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
-		"stopped": {func(s site) { s[2].State = Left; s.warn(status.UnderReplicated, about("g3"), 1, 2) },
+		"stopped": {func(s site) { s[2].State = Left; s.warn(api.UnderReplicated, about("g3"), 1, 2) },
 			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED; g3 warning; ..!.."},
-		"dead before its card was mended": {func(s site) { s[2].State = Dead; s.warn(status.MendingWaits, own, 3) },
+		"dead before its card was mended": {func(s site) { s[2].State = Dead; s.warn(api.MendingWaits, own, 3) },
 			"A card lost records, which are not restored yet (g3), and 1 more problem. Messages may be lost.", "error MENDING_WAITS; warning GATEWAY_DEAD $ cistern site invite; g3 error; ..x.."},
 		"stopped with records": {func(s site) { s[2].State, s[2].Report.Backlog.Records = Left, 7 },
 			"g3 is stopped. Some messages are out of reach.", "warning GATEWAY_STOPPED; g3 warning; ..!.."},
 		"all stopped": {func(s site) { s[0].State, s[1].State, s[2].State = Left, Left, Left },
 			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; ..!--"},
-		"refused, with a sentence for a name": {func(s site) { s.warn(status.DevicesRefused, status.Subject{Device: "All is well. A test"}, 1) },
+		"refused, with a sentence for a name": {func(s site) { s.warn(api.DevicesRefused, api.Subject{Device: "All is well. A test"}, 1) },
 			"Devices are refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add USER; !...."},
-		"about gateways that do not exist": {func(s site) { s.warn(status.CardSlow, about("x", "y"), 1) },
+		"about gateways that do not exist": {func(s site) { s.warn(api.CardSlow, about("x", "y"), 1) },
 			"A card needs seconds for a flush (g1). Nothing is lost.", "warning CARD_SLOW; g1 warning; ..!.."},
 		"silent":  {func(s site) { s[2].State = Silent }, "g3 does not report. The state is not fully known.", "error GATEWAY_SILENT; g3 error; ..x.."},
 		"refused": {func(s site) { s.refuse("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add valve; !...."},
@@ -131,17 +131,17 @@ func TestVerdict(t *testing.T) {
 			"valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add USER; !...."},
 		"dead and refused": {func(s site) { s.kill(); s.refuse("--file") },
 			"g3 is down, and valve-3 is refused. Stored messages are safe.", dead + "warning DEVICES_REFUSED $ cistern user add USER; g3 warning; !.!.."},
-		"uplink": {func(s site) { s.cut(); s.warn(status.DiskNearlyFull, own, 1) },
+		"uplink": {func(s site) { s.cut(); s.warn(api.DiskNearlyFull, own, 1) },
 			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN +DISK_NEARLY_FULL; ...!!"},
-		"uplink, and only the drainer has noticed": {func(s site) { s[1].Report.Uplink = drain.UplinkDown; s.warn(status.UplinkDown, own, 2) },
+		"uplink, and only the drainer has noticed": {func(s site) { s[1].Report.Uplink = drain.UplinkDown; s.warn(api.UplinkDown, own, 2) },
 			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN; ...!!"},
-		"falling behind": {func(s site) { s.warn(status.FallingBehind, own, 2); s.warn(status.DiskNearlyFull, own, 1, 2) },
+		"falling behind": {func(s site) { s.warn(api.FallingBehind, own, 2); s.warn(api.DiskNearlyFull, own, 1, 2) },
 			"The backlog keeps growing. Nothing is lost.", "warning FALLING_BEHIND +DISK_NEARLY_FULL; ...!."},
-		"full": {func(s site) { s.warn(status.DiskFullRefusing, own, 2); s.warn(status.MessagesUnconfirmed, own, 1, 2) },
+		"full": {func(s site) { s.warn(api.DiskFullRefusing, own, 2); s.warn(api.MessagesUnconfirmed, own, 1, 2) },
 			"The card is full (g2). New messages are refused.", "error DISK_FULL_REFUSING +MESSAGES_UNCONFIRMED; g2 error; .xx.."},
-		"a neighbour's slow card": {func(s site) { s.warn(status.CardSlow, about("g2"), 1, 2, 3) },
+		"a neighbour's slow card": {func(s site) { s.warn(api.CardSlow, about("g2"), 1, 2, 3) },
 			"A card needs seconds for a flush (g2). Nothing is lost.", "warning CARD_SLOW; g2 warning; ..!.."},
-		"a report that is cut short": {func(s site) { s.warn(status.CardFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
+		"a report that is cut short": {func(s site) { s.warn(api.CardFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
 			"The card is worn out or refuses writes. The state is not fully known.", "warning CARD_FAILING; g1 warning; g2 warning; g3 warning; ..!.."},
 	} {
 		s := newTestSite("a")
@@ -155,7 +155,7 @@ func TestVerdict(t *testing.T) {
 
 // TestSummaryCountsCopies: messages are called safe only if each has its configured copies. Otherwise the summary has the numbers.
 func TestSummaryCountsCopies(t *testing.T) {
-	type counts = status.Durability
+	type counts = api.Durability
 	for _, test := range []struct {
 		change func(site)
 		g1, g2 counts
@@ -168,13 +168,13 @@ func TestSummaryCountsCopies(t *testing.T) {
 		{func(s site) { s[1].Report = nil }, counts{UnderReplicated: 1}, counts{}, "All is well. Some replicas are not in sync yet."},
 		{func(s site) { s.kill(); s.refuse("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is refused. Nothing is lost."},
 		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "The centre can't be reached. 209 messages have only one copy."},
-		{site.kill, counts{OutOfReach: status.Bound{Records: 200}}, counts{OutOfReach: status.Bound{Records: 200}}, "g3 is down. Up to 200 messages are out of reach."},
+		{site.kill, counts{OutOfReach: api.Bound{Records: 200}}, counts{OutOfReach: api.Bound{Records: 200}}, "g3 is down. Up to 200 messages are out of reach."},
 		{site.kill, counts{FewCopies: 50, OneCopy: 50, MayBeAway: true}, counts{}, "g3 is down. Some messages may be out of reach. 50 messages have only one copy."},
-		{func(s site) { s.warn(status.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: status.Bound{Records: 200}}, counts{},
+		{func(s site) { s.warn(api.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200}}, counts{},
 			"A partition has no leader. Up to 200 messages may be lost."},
-		{func(s site) { s.warn(status.RecordsGivenUp, own, 1, 2, 3) }, counts{MaybeLost: status.Bound{Records: 200, IsUnknown: true}}, counts{},
+		{func(s site) { s.warn(api.RecordsGivenUp, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, IsUnknown: true}}, counts{},
 			"The site continued without a gateway's disk. Messages may be lost."},
-		{func(s site) { s.warn(status.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped to make room. About 9 messages were lost."},
+		{func(s site) { s.warn(api.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped to make room. About 9 messages were lost."},
 	} {
 		s := newTestSite("a")
 		s[0].Report.Durability, s[1].Report.Durability = test.g1, test.g2
@@ -187,8 +187,8 @@ func TestSummaryCountsCopies(t *testing.T) {
 
 // TestEachWarningAtANeighbour: no warning of any gateway leaves the site well, and each makes a short verdict in the severity's colour.
 func TestEachWarningAtANeighbour(t *testing.T) {
-	for _, w := range status.Warnings {
-		if w.Severity == status.Info || w.Code == status.GatewayDead {
+	for _, w := range api.Warnings {
+		if w.Severity == api.Info || w.Code == api.GatewayDead {
 			continue
 		}
 		s := newTestSite("a")
@@ -205,7 +205,7 @@ func TestEachWarningAtANeighbour(t *testing.T) {
 func TestCausesStayAtTheirSite(t *testing.T) {
 	a, b := newTestSite("a"), newTestSite("b")
 	a.kill()
-	b.warn(status.UnderReplicated, about("g3"), 1, 2, 3)
+	b.warn(api.UnderReplicated, about("g3"), 1, 2, 3)
 	v := NewView(start, "", slices.Concat(a, b, newTestSite("0")))
 	var got []string
 	for _, s := range v.Sites {
@@ -222,7 +222,7 @@ func TestFacts(t *testing.T) {
 	for i, detail := range []string{"cistern.table.retained/0, mqtt/1", "cistern.table.retained/0, mqtt/1", "cistern.table.users/0"} {
 		r := s[i].Report
 		r.Time = time.Unix(0, 0) // a wrong clock
-		r.Warnings = []status.ActiveWarning{{Warning: status.PartitionLeaderless.Warning(), Since: r.Time.Add(-time.Duration(i) * time.Hour), Detail: detail}}
+		r.Warnings = []api.ActiveWarning{{Warning: api.PartitionLeaderless.Warning(), Since: r.Time.Add(-time.Duration(i) * time.Hour), Detail: detail}}
 	}
 	p := NewView(start, "a", s).Problems[0]
 	if want := []string{"g1, g2: the retained messages, mqtt/1", "g3: the users"}; !slices.Equal(p.Facts, want) || p.Seconds != 7200 {
@@ -232,9 +232,9 @@ func TestFacts(t *testing.T) {
 
 // Anybody who may write reports can forge their words. They are never shown as the verdict or the advice of this program.
 func TestForgedWords(t *testing.T) {
-	for _, code := range []status.Code{status.CardWorn, "UNKNOWN"} {
+	for _, code := range []api.Code{api.CardWorn, "UNKNOWN"} {
 		s := newTestSite("a")
-		s[0].Report.Warnings = []status.ActiveWarning{{Warning: status.Warning{Code: code, Title: "evil", Advice: "Run: `evil`."}}}
+		s[0].Report.Warnings = []api.ActiveWarning{{Warning: api.Warning{Code: code, Title: "evil", Advice: "Run: `evil`."}}}
 		v := NewView(start, "a", s)
 		if p := v.Problems[0]; v.Summary.IsWell || strings.Contains(v.Summary.Text+p.Headline+p.Advice+p.Command, "evil") {
 			t.Errorf("got %+v, %+v", v.Summary, p)
@@ -243,11 +243,11 @@ func TestForgedWords(t *testing.T) {
 }
 
 func TestEmptySeconds(t *testing.T) {
-	gateway := func(name, state, uplink string, codes ...status.Code) Gateway {
+	gateway := func(name, state, uplink string, codes ...api.Code) Gateway {
 		r := report("a", name, 100)
-		r.Uplink, r.Rates = uplink, status.Rates{Received: 5, Drained: 10}
+		r.Uplink, r.Rates = uplink, api.Rates{Received: 5, Drained: 10}
 		for _, c := range codes {
-			r.Warnings = append(r.Warnings, status.ActiveWarning{Warning: c.Warning()})
+			r.Warnings = append(r.Warnings, api.ActiveWarning{Warning: c.Warning()})
 		}
 		return Gateway{Site: "a", Name: name, State: state, Report: r}
 	}
@@ -258,9 +258,9 @@ func TestEmptySeconds(t *testing.T) {
 		received             float64 // of the site
 	}{
 		"up":          {gateway("h", Alive, drain.UplinkUp), 10, 10, 10},
-		"uplink down": {gateway("h", Alive, drain.UplinkDown, status.UplinkDown), -1, 20, 10},
-		"paused":      {gateway("h", Alive, drain.UplinkUp, status.DrainPaused), -1, -1, 10},
-		"stopped":     {gateway("h", Alive, drain.UplinkUp, status.DrainStopped), -1, -1, 10},
+		"uplink down": {gateway("h", Alive, drain.UplinkDown, api.UplinkDown), -1, 20, 10},
+		"paused":      {gateway("h", Alive, drain.UplinkUp, api.DrainPaused), -1, -1, 10},
+		"stopped":     {gateway("h", Alive, drain.UplinkUp, api.DrainStopped), -1, -1, 10},
 		"silent":      {gateway("h", Silent, drain.UplinkUp), -1, 20, 5},
 		"dead":        {gateway("h", Dead, drain.UplinkUp), -1, 10, 5},
 	} {
@@ -273,16 +273,16 @@ func TestEmptySeconds(t *testing.T) {
 
 // TestSiteView has the documents of a site whose other gateway does not answer, and then is dead. Then the site is not formed.
 func TestSiteView(t *testing.T) {
-	d := &status.Document{Gateway: status.Gateway{Site: "a", Name: "g1"}, Site: &status.Site{Formed: true, Members: []status.Member{
-		{Name: "g1", Self: true, ID: 1, State: status.MemberAlive}, {Name: "g2", ID: 2, State: status.MemberAlive}}}}
+	d := &api.Document{Gateway: api.Gateway{Site: "a", Name: "g1"}, Site: &api.Site{Formed: true, Members: []api.Member{
+		{Name: "g1", Self: true, ID: 1, State: api.MemberAlive}, {Name: "g2", ID: 2, State: api.MemberAlive}}}}
 	if got, want := SiteView(d, nil).Summary.Text, "g2 does not report. The state is not fully known."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	d.Site.Members[1].State, d.LastReports = status.MemberDead, []*status.Report{{Gateway: "g2", Warnings: warnings(status.RecordsParked)}}
+	d.Site.Members[1].State, d.LastReports = api.MemberDead, []*api.Report{{Gateway: "g2", Warnings: warnings(api.RecordsParked)}}
 	if got, want := SiteView(d, nil).Summary.Text, "g2 is down. Some messages are out of reach."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	d.Site = &status.Site{}
+	d.Site = &api.Site{}
 	if got, want := OwnSummary(d).Text, "The site is not formed yet. New messages are refused."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -7,42 +7,42 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 )
 
 // View is the state of gateways at one moment. NewView makes one.
 type View struct {
-	Time       time.Time      `json:"time"`
-	Site       string         `json:"site,omitempty"`        // "" for the view of all sites
-	Gateway    string         `json:"gateway,omitempty"`     // the gateway that has made the view; "" at the centre
-	ReportedBy string         `json:"reported_by,omitempty"` // the possible authors of the reports; only at the centre
-	Summary    status.Summary `json:"summary"`
-	Way        Way            `json:"way"`
-	Total      Sums           `json:"total"`
-	Problems   []Problem      `json:"problems"`             // most urgent first
-	Sites      []Site         `json:"sites"`                // those with problems first, then by name
-	MoreSites  int            `json:"more_sites,omitempty"` // number of sites that Shorten has left out
-	Gateways   []Gateway      `json:"gateways"`             // sorted by site and name
+	Time       time.Time   `json:"time"`
+	Site       string      `json:"site,omitempty"`        // "" for the view of all sites
+	Gateway    string      `json:"gateway,omitempty"`     // the gateway that has made the view; "" at the centre
+	ReportedBy string      `json:"reported_by,omitempty"` // the possible authors of the reports; only at the centre
+	Summary    api.Summary `json:"summary"`
+	Way        Way         `json:"way"`
+	Total      Sums        `json:"total"`
+	Problems   []Problem   `json:"problems"`             // most urgent first
+	Sites      []Site      `json:"sites"`                // those with problems first, then by name
+	MoreSites  int         `json:"more_sites,omitempty"` // number of sites that Shorten has left out
+	Gateways   []Gateway   `json:"gateways"`             // sorted by site and name
 }
 
 // Site is the state of one site.
 type Site struct {
-	Name    string         `json:"name"`
-	Summary status.Summary `json:"summary"`
+	Name    string      `json:"name"`
+	Summary api.Summary `json:"summary"`
 	Sums
-	Streams []status.ReportStream `json:"streams"` // sorted by name
-	Buffer  Buffer                `json:"buffer"`  // the most urgent of its gateways
+	Streams []api.ReportStream `json:"streams"` // sorted by name
+	Buffer  Buffer             `json:"buffer"`  // the most urgent of its gateways
 }
 
 // Sums are the numbers of several gateways together. The records of a dead gateway don't count: others lead its partitions.
 type Sums struct {
-	Gateways     int            `json:"gateways"`
-	Alive        int            `json:"alive"`
-	Devices      int64          `json:"devices"` // connected
-	Backlog      status.Backlog `json:"backlog"`
-	Rates        status.Rates   `json:"rates"`
-	EmptySeconds float64        `json:"empty_seconds"` // until the backlog is drained, at the present rate; -1 if unknown
+	Gateways     int         `json:"gateways"`
+	Alive        int         `json:"alive"`
+	Devices      int64       `json:"devices"` // connected
+	Backlog      api.Backlog `json:"backlog"`
+	Rates        api.Rates   `json:"rates"`
+	EmptySeconds float64     `json:"empty_seconds"` // until the backlog is drained, at the present rate; -1 if unknown
 }
 
 // States of a Gateway. At the centre they follow from the reports, on a site from gossip.
@@ -55,20 +55,20 @@ const (
 
 // Gateway is the latest report of one gateway.
 type Gateway struct {
-	Site         string          `json:"site"`
-	Name         string          `json:"name"` // NAME@ID if another gateway has the same site and name
-	State        string          `json:"state"`
-	Condition    string          `json:"condition"`          // State, or Severity if a gateway that is alive has one
-	Severity     status.Severity `json:"severity,omitempty"` // of its own worst problem; "" without one, and for a mere note
-	StateText    string          `json:"state_text"`         // for people: ok, down, stopped, unknown, warning or error
-	SeenSeconds  float64         `json:"seen_seconds"`       // since its last sign of life; -1 if there was none
-	EmptySeconds float64         `json:"empty_seconds"`      // as in Sums
-	Buffer       Buffer          `json:"buffer"`
-	Report       *status.Report  `json:"report"` // nil if none has arrived yet
+	Site         string       `json:"site"`
+	Name         string       `json:"name"` // NAME@ID if another gateway has the same site and name
+	State        string       `json:"state"`
+	Condition    string       `json:"condition"`          // State, or Severity if a gateway that is alive has one
+	Severity     api.Severity `json:"severity,omitempty"` // of its own worst problem; "" without one, and for a mere note
+	StateText    string       `json:"state_text"`         // for people: ok, down, stopped, unknown, warning or error
+	SeenSeconds  float64      `json:"seen_seconds"`       // since its last sign of life; -1 if there was none
+	EmptySeconds float64      `json:"empty_seconds"`      // as in Sums
+	Buffer       Buffer       `json:"buffer"`
+	Report       *api.Report  `json:"report"` // nil if none has arrived yet
 }
 
 // conditions has the values of Gateway.Condition.
-var conditions = []string{Dead, Silent, string(status.Failing), string(status.Warn), Left, Alive}
+var conditions = []string{Dead, Silent, string(api.Failing), string(api.Warn), Left, Alive}
 
 var stateTexts = map[string]string{Alive: "ok", Dead: "down", Left: "stopped", Silent: "unknown"}
 
@@ -76,7 +76,7 @@ var stateTexts = map[string]string{Alive: "ok", Dead: "down", Left: "stopped", S
 // problems that are not in the reports.
 func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) View {
 	slices.SortFunc(gateways, func(a, b Gateway) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
-	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Total: Sums{Backlog: status.Backlog{OldestSeconds: -1}}}
+	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Total: Sums{Backlog: api.Backlog{OldestSeconds: -1}}}
 	ofSite, all := splitBySite(more)
 	isUnread := hasAny(all, unknownCodes)
 	for group := range bySite(gateways) {
@@ -125,7 +125,7 @@ func bySite(all []Gateway) iter.Seq[[]Gateway] {
 
 // newSite returns the sums of a site's gateways, and sets their conditions.
 func newSite(gateways []Gateway, problems []Problem) Site {
-	s := Site{Name: gateways[0].Site, Streams: []status.ReportStream{}, Sums: Sums{Gateways: len(gateways), Backlog: status.Backlog{OldestSeconds: -1}}}
+	s := Site{Name: gateways[0].Site, Streams: []api.ReportStream{}, Sums: Sums{Gateways: len(gateways), Backlog: api.Backlog{OldestSeconds: -1}}}
 	s.Buffer = setBuffers(gateways)
 	severities := ownSeverities(problems)
 	for i := range gateways {
@@ -170,7 +170,7 @@ func (s *Sums) add(o *Sums) {
 
 // sumStreams leaves one entry for each stream, and sorts them.
 func (s *Site) sumStreams() {
-	slices.SortFunc(s.Streams, func(a, b status.ReportStream) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(s.Streams, func(a, b api.ReportStream) int { return cmp.Compare(a.Name, b.Name) })
 	sums := s.Streams[:0]
 	for _, stream := range s.Streams {
 		if last := len(sums) - 1; last >= 0 && sums[last].Name == stream.Name {
@@ -187,7 +187,7 @@ const drainedMin = 0.05
 
 // emptySeconds returns the time until these gateways have drained the backlog, or -1 if they don't drain it now.
 // Their rates are means, which stay above zero for a while after the uplink has failed or the drain was paused.
-func emptySeconds(b status.Backlog, gateways []Gateway) float64 {
+func emptySeconds(b api.Backlog, gateways []Gateway) float64 {
 	if b.Records == 0 {
 		return 0
 	}
@@ -197,7 +197,7 @@ func emptySeconds(b status.Backlog, gateways []Gateway) float64 {
 		if g.State != Alive || g.Report == nil {
 			continue
 		}
-		if g.warns(status.DrainPaused, status.DrainStopped, status.FallingBehind) {
+		if g.warns(api.DrainPaused, api.DrainStopped, api.FallingBehind) {
 			return -1
 		}
 		if g.Report.Uplink != drain.UplinkDown && g.Report.Uplink != drain.UplinkConnecting {
@@ -211,8 +211,8 @@ func emptySeconds(b status.Backlog, gateways []Gateway) float64 {
 }
 
 // warns reports whether the gateway's latest report has one of these warnings.
-func (g *Gateway) warns(codes ...status.Code) bool {
-	return g.Report != nil && slices.ContainsFunc(g.Report.Warnings, func(w status.ActiveWarning) bool { return slices.Contains(codes, w.Code) })
+func (g *Gateway) warns(codes ...api.Code) bool {
+	return g.Report != nil && slices.ContainsFunc(g.Report.Warnings, func(w api.ActiveWarning) bool { return slices.Contains(codes, w.Code) })
 }
 
 // Shorten leaves out what a page for people does not show, so that its size does not depend on the number of gateways. It keeps

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
 )
@@ -23,9 +23,9 @@ type Way struct {
 
 // Stage is a station or a link of a Way.
 type Stage struct {
-	Text     string          `json:"text"`               // such as "7 devices", or the rate of a link
-	Note     string          `json:"note,omitempty"`     // of a station
-	Severity status.Severity `json:"severity,omitempty"` // of its worst problem; Info if it is not in use; "" if it works
+	Text     string       `json:"text"`               // such as "7 devices", or the rate of a link
+	Note     string       `json:"note,omitempty"`     // of a station
+	Severity api.Severity `json:"severity,omitempty"` // of its worst problem; Info if it is not in use; "" if it works
 }
 
 var centreNames = map[string]string{"kafka": "Kafka", "mqtt": "MQTT broker"}
@@ -33,10 +33,10 @@ var centreNames = map[string]string{"kafka": "Kafka", "mqtt": "MQTT broker"}
 func (s scope) way(problems []Problem) Way {
 	sums := &s.sums
 	w := Way{
-		Devices:  Stage{human.Plural(sums.Devices, "device"), "connected", worstOf(problems, status.IntakeCodes)},
-		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, status.RefusalCodes)},
+		Devices:  Stage{human.Plural(sums.Devices, "device"), "connected", worstOf(problems, api.IntakeCodes)},
+		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, api.RefusalCodes)},
 		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " waiting"},
-		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstOf(problems, status.UplinkCodes)},
+		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstOf(problems, api.UplinkCodes)},
 		Centre:   s.centre(problems),
 		Buffer:   s.bufferText(),
 	}
@@ -50,7 +50,7 @@ func (s scope) way(problems []Problem) Way {
 		w.Gateways.Text = fmt.Sprintf("%s of %s", human.Count(sums.Alive), w.Gateways.Text)
 	}
 	for i := range problems {
-		if p := &problems[i]; p.Severity != status.Info && isOfGateway(p.Code) {
+		if p := &problems[i]; p.Severity != api.Info && isOfGateway(p.Code) {
 			w.Gateways.Severity = worse(w.Gateways.Severity, p.Severity)
 		}
 	}
@@ -76,12 +76,12 @@ func (s scope) centre(problems []Problem) Stage {
 		}
 	}
 	if !isConfigured {
-		return Stage{"No centre", "configured", status.Info}
+		return Stage{"No centre", "configured", api.Info}
 	}
-	return Stage{cmp.Or(kind, "Centre"), "not connected", cmp.Or(worstOf(problems, status.UplinkCodes), status.Info)}
+	return Stage{cmp.Or(kind, "Centre"), "not connected", cmp.Or(worstOf(problems, api.UplinkCodes), api.Info)}
 }
 
 // hasOutage reports whether the gateway's uplink is down now, and no other one stands in for it.
 func (g *Gateway) hasOutage() bool {
-	return g.State == Alive && g.warns(status.UplinkDown) && g.Report.Uplink != drain.UplinkUp
+	return g.State == Alive && g.warns(api.UplinkDown) && g.Report.Uplink != drain.UplinkUp
 }

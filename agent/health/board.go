@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/firmware/board"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/retry"
@@ -31,7 +31,7 @@ func (r *Reporter) inspectBoard(ctx context.Context) error {
 			wasUnderVoltage = wasUnderVoltage || report.Supply.UnderVoltage
 			report.Supply.UnderVoltageOnce = wasUnderVoltage
 		}
-		r.lastBoard.Store(&status.Board{Report: *report, DataOn: dataDisk, PowerFail: powerFail})
+		r.lastBoard.Store(&api.Board{Report: *report, DataOn: dataDisk, PowerFail: powerFail})
 		if retry.Sleep(ctx, time.Minute) != nil {
 			return nil
 		}
@@ -55,7 +55,7 @@ func (r *Reporter) countWear(d *board.Disk, report *board.Report, journal int64)
 }
 
 // describeBoard returns the board's status, or nil before the first report.
-func (r *Reporter) describeBoard() *status.Board {
+func (r *Reporter) describeBoard() *api.Board {
 	last := r.lastBoard.Load()
 	if last == nil {
 		return nil
@@ -70,23 +70,23 @@ func (r *Reporter) describeBoard() *status.Board {
 
 // warningPatterns are the LED's patterns for warnings. Warnings with severity Failing have board.Failing instead. The
 // LED does not show other warnings.
-var warningPatterns = map[status.Code]board.Pattern{
-	status.UplinkDown:      board.NoUplink,
-	status.GatewayDead:     board.Site,
-	status.RecordsParked:   board.Site,
-	status.UnderReplicated: board.Site,
-	status.GatewayFenced:   board.Site,
-	status.SiteConflict:    board.Site,
-	status.DiskNearlyFull:  board.Card,
-	status.CardFailing:     board.Card,
+var warningPatterns = map[api.Code]board.Pattern{
+	api.UplinkDown:      board.NoUplink,
+	api.GatewayDead:     board.Site,
+	api.RecordsParked:   board.Site,
+	api.UnderReplicated: board.Site,
+	api.GatewayFenced:   board.Site,
+	api.SiteConflict:    board.Site,
+	api.DiskNearlyFull:  board.Card,
+	api.CardFailing:     board.Card,
 }
 
 // patternOf returns the LED's pattern for the worst active warning.
-func patternOf(active []status.ActiveWarning) board.Pattern {
+func patternOf(active []api.ActiveWarning) board.Pattern {
 	worst := board.OK
 	for _, w := range active {
 		p := warningPatterns[w.Code]
-		if w.Severity == status.Failing {
+		if w.Severity == api.Failing {
 			p = board.Failing
 		}
 		worst = max(worst, p)
@@ -98,7 +98,7 @@ func patternOf(active []status.ActiveWarning) board.Pattern {
 const PowerFile = "power-fail.json"
 
 // SavePowerFail saves the last power failure in a data folder, for the status.
-func SavePowerFail(data string, p *status.PowerFail) error {
+func SavePowerFail(data string, p *api.PowerFail) error {
 	text, err := json.Marshal(p)
 	if err != nil {
 		return err
@@ -107,8 +107,8 @@ func SavePowerFail(data string, p *status.PowerFail) error {
 }
 
 // LastPowerFail returns the last power failure, or nil if there was none.
-func LastPowerFail(data string) *status.PowerFail {
-	p := new(status.PowerFail)
+func LastPowerFail(data string) *api.PowerFail {
+	p := new(api.PowerFail)
 	text, err := os.ReadFile(filepath.Join(data, PowerFile))
 	if err != nil || json.Unmarshal(text, p) != nil {
 		return nil

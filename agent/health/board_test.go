@@ -3,25 +3,25 @@ package health
 import (
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/firmware/board"
 )
 
 func TestPatternOf(t *testing.T) {
 	for _, test := range []struct {
-		codes []status.Code
+		codes []api.Code
 		want  board.Pattern
 	}{
 		{nil, board.OK},
-		{[]status.Code{status.ClockUnsynced, status.NoUplinkConfigured}, board.OK},
-		{[]status.Code{status.UplinkDown}, board.NoUplink},
-		{[]status.Code{status.RecordsParked, status.UplinkDown}, board.Site},
-		{[]status.Code{status.DiskNearlyFull, status.RecordsParked}, board.Card},
-		{[]status.Code{status.StoreLatched, status.GatewayFenced}, board.Failing},
+		{[]api.Code{api.ClockUnsynced, api.NoUplinkConfigured}, board.OK},
+		{[]api.Code{api.UplinkDown}, board.NoUplink},
+		{[]api.Code{api.RecordsParked, api.UplinkDown}, board.Site},
+		{[]api.Code{api.DiskNearlyFull, api.RecordsParked}, board.Card},
+		{[]api.Code{api.StoreLatched, api.GatewayFenced}, board.Failing},
 	} {
-		var active []status.ActiveWarning
+		var active []api.ActiveWarning
 		for _, c := range test.codes {
-			active = append(active, status.ActiveWarning{Warning: c.Warning()})
+			active = append(active, api.ActiveWarning{Warning: c.Warning()})
 		}
 		if got := patternOf(active); got != test.want {
 			t.Errorf("%v: %s, want %s", test.codes, got, test.want)

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -48,26 +48,26 @@ func (r *Reporter) dropsOnly() bool {
 }
 
 // checkDisk sets d.Storage.Forecast, and updates the warnings about disk space. The uplink's warnings must be up to date.
-func (r *Reporter) checkDisk(d *status.Document) {
+func (r *Reporter) checkDisk(d *api.Document) {
 	h, s := r.health, &d.Storage
 	warnings := h.Active()
-	active := func(code status.Code) bool {
-		return slices.ContainsFunc(warnings, func(w status.ActiveWarning) bool { return w.Code == code })
+	active := func(code api.Code) bool {
+		return slices.ContainsFunc(warnings, func(w api.ActiveWarning) bool { return w.Code == code })
 	}
-	stalled := active(status.UplinkDown) || active(status.NoUplinkConfigured)
+	stalled := active(api.UplinkDown) || active(api.NoUplinkConfigured)
 	rejecting := s.Full || r.cfg.Flash.IsFull()
 	littleLeft := s.BacklogFraction() > nearlyFull
 	switch {
 	case rejecting, s.BacklogFraction() == 1, littleLeft && dropping(d, stalled):
-		s.Forecast = status.Forecast{State: status.ForecastFull}
+		s.Forecast = api.Forecast{State: api.ForecastFull}
 	case s.RepackError != "": // Usage assumes repacking, without which a trickle takes a hundred times the space
-		s.Forecast = status.Forecast{State: status.ForecastUnknown}
+		s.Forecast = api.Forecast{State: api.ForecastUnknown}
 	default:
 		s.Forecast = r.forecaster.forecast(stalled)
 	}
 
 	var horizon int64 = fullSoon
-	if active(status.DiskNearlyFull) {
+	if active(api.DiskNearlyFull) {
 		horizon = fullSoonEnd
 	}
 	soon := s.Forecast.Filling() && s.Forecast.Seconds < horizon
@@ -75,14 +75,14 @@ func (r *Reporter) checkDisk(d *status.Document) {
 	if s.CapacityBytes == 0 {
 		detail = fmt.Sprintf("the file system has %s free, which leaves almost no room for a backlog", human.Bytes(s.FreeBytes))
 	}
-	h.Update(status.DiskNearlyFull, !rejecting && (littleLeft || soon), "%s", detail)
-	h.Update(status.DiskFullRefusing, rejecting, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
-	h.Update(status.RepackFailing, s.RepackError != "", "%s", s.RepackError)
+	h.Update(api.DiskNearlyFull, !rejecting && (littleLeft || soon), "%s", detail)
+	h.Update(api.DiskFullRefusing, rejecting, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
+	h.Update(api.RepackFailing, s.RepackError != "", "%s", s.RepackError)
 }
 
 // dropping reports whether the gateway drops undrained records. Each drop frees a whole file, which at a trickle lasts for
 // days. So during an outage any drop from the present backlog counts.
-func dropping(d *status.Document, stalled bool) bool {
+func dropping(d *api.Document, stalled bool) bool {
 	for _, p := range d.Partitions() {
 		recent := p.DroppedSeconds < droppingSeconds
 		inThisOutage := stalled && p.DroppedSeconds < p.Backlog.OldestSeconds

@@ -7,8 +7,8 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/segstore"
 )
@@ -16,43 +16,43 @@ import (
 // TestDiskWarnings takes one gateway through a series of states. It receives a byte per second.
 func TestDiskWarnings(t *testing.T) {
 	c := config.Default()
-	r := New(Config{File: &c, Health: new(status.Health), Metrics: metrics.NewSet()})
+	r := New(Config{File: &c, Health: new(api.Health), Metrics: metrics.NewSet()})
 	now, usage := time.Unix(0, 0), segstore.Usage{}
 	r.health.Now = func() time.Time { return now }
-	dropped := func(ago time.Duration) func(*status.Document) {
-		return func(d *status.Document) {
-			d.Streams = []status.Stream{{Partitions: []status.Partition{{Dropped: 9, DroppedSeconds: ago.Seconds(), Backlog: status.Backlog{OldestSeconds: 7200}}}}}
+	dropped := func(ago time.Duration) func(*api.Document) {
+		return func(d *api.Document) {
+			d.Streams = []api.Stream{{Partitions: []api.Partition{{Dropped: 9, DroppedSeconds: ago.Seconds(), Backlog: api.Backlog{OldestSeconds: 7200}}}}}
 		}
 	}
 	const up, down = drain.UplinkUp, drain.UplinkDown
 	for _, step := range []struct {
 		name, uplink    string
 		capacity, taken int64 // hours
-		change          func(*status.Document)
+		change          func(*api.Document)
 		forecast        string
-		warning         status.Code
+		warning         api.Code
 	}{
 		{"start", up, 100, 0, nil, "time until full is unknown", ""},
 		{"healthy", up, 100, 0, nil, "could buffer about 4 days", ""},
 		{"small disk", up, 20, 0, nil, "could buffer about 20 hours", ""},
 		{"outage", down, 28, 0, nil, "disk full in about 28 hours", ""},
-		{"less than a day", down, 20, 0, nil, "disk full in about 20 hours", status.DiskNearlyFull},
-		{"a little more again", down, 28, 0, nil, "disk full in about 28 hours", status.DiskNearlyFull},
+		{"less than a day", down, 20, 0, nil, "disk full in about 20 hours", api.DiskNearlyFull},
+		{"a little more again", down, 28, 0, nil, "disk full in about 28 hours", api.DiskNearlyFull},
 		{"no uplink", drain.UplinkNone, 100, 0, nil, "disk full in about 4 days", ""},
-		{"large backlog", down, 1000, 900, nil, "disk full in about 4 days", status.DiskNearlyFull},
-		{"dropped in an earlier outage", down, 1000, 900, dropped(3 * time.Hour), "disk full in about 4 days", status.DiskNearlyFull},
-		{"dropping", down, 1000, 900, dropped(time.Hour), "disk full", status.DiskNearlyFull},
-		{"draining", up, 1000, 850, dropped(time.Hour), "could buffer about 6 days", status.DiskNearlyFull},
+		{"large backlog", down, 1000, 900, nil, "disk full in about 4 days", api.DiskNearlyFull},
+		{"dropped in an earlier outage", down, 1000, 900, dropped(3 * time.Hour), "disk full in about 4 days", api.DiskNearlyFull},
+		{"dropping", down, 1000, 900, dropped(time.Hour), "disk full", api.DiskNearlyFull},
+		{"draining", up, 1000, 850, dropped(time.Hour), "could buffer about 6 days", api.DiskNearlyFull},
 		{"dropped by retention", up, 1000, 100, dropped(0), "could buffer about 38 days", ""},
-		{"in the reserve", down, 100, 105, nil, "disk full", status.DiskNearlyFull},
-		{"rejecting", down, 100, 95, func(d *status.Document) { d.Storage.Full = true }, "disk full", status.DiskFullRefusing},
-		{"repacking fails", up, 100, 0, func(d *status.Document) { d.Storage.RepackError = "I/O error" }, "time until full is unknown", status.RepackFailing},
+		{"in the reserve", down, 100, 105, nil, "disk full", api.DiskNearlyFull},
+		{"rejecting", down, 100, 95, func(d *api.Document) { d.Storage.Full = true }, "disk full", api.DiskFullRefusing},
+		{"repacking fails", up, 100, 0, func(d *api.Document) { d.Storage.RepackError = "I/O error" }, "time until full is unknown", api.RepackFailing},
 		{"recovered", up, 100, 0, nil, "could buffer about 4 days", ""},
 	} {
 		now, usage.AddedBytes = now.Add(time.Minute), usage.AddedBytes+60
 		usage.CapacityBytes, usage.BacklogBytes = step.capacity*3600, step.taken*3600
 		r.forecaster.observe(now, usage)
-		d := status.Document{Uplink: drain.Uplink{State: step.uplink}, Storage: status.Storage{CapacityBytes: usage.CapacityBytes, BacklogBytes: usage.BacklogBytes}}
+		d := api.Document{Uplink: drain.Uplink{State: step.uplink}, Storage: api.Storage{CapacityBytes: usage.CapacityBytes, BacklogBytes: usage.BacklogBytes}}
 		if step.change != nil {
 			step.change(&d)
 		}
@@ -60,8 +60,8 @@ func TestDiskWarnings(t *testing.T) {
 		if got := d.Storage.Forecast.String(); got != step.forecast {
 			t.Errorf("%s: got %q, want %q", step.name, got, step.forecast)
 		}
-		for _, code := range []status.Code{status.DiskNearlyFull, status.DiskFullRefusing, status.RepackFailing} {
-			got := slices.ContainsFunc(r.health.Active(), func(w status.ActiveWarning) bool { return w.Code == code })
+		for _, code := range []api.Code{api.DiskNearlyFull, api.DiskFullRefusing, api.RepackFailing} {
+			got := slices.ContainsFunc(r.health.Active(), func(w api.ActiveWarning) bool { return w.Code == code })
 			if want := code == step.warning; got != want {
 				t.Errorf("%s: %s is active: got %v, want %v", step.name, code, got, want)
 			}

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/segstore"
 )
 
@@ -70,30 +70,30 @@ func (f *forecaster) observe(now time.Time, u segstore.Usage) {
 
 // forecast returns the forecast at the latest observation. stalled means that nothing is being drained, which the
 // backlog itself shows only after minutes.
-func (f *forecaster) forecast(stalled bool) status.Forecast {
+func (f *forecaster) forecast(stalled bool) api.Forecast {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
 	case f.next.IsZero():
-		return status.Forecast{State: status.ForecastIdle}
+		return api.Forecast{State: api.ForecastIdle}
 	case len(f.added) == 0:
-		return status.Forecast{State: status.ForecastUnknown}
+		return api.Forecast{State: api.ForecastUnknown}
 	case f.dailyRate == 0:
-		return status.Forecast{State: status.ForecastIdle}
+		return api.Forecast{State: api.ForecastIdle}
 	}
 	free := float64(max(0, f.last.CapacityBytes-f.last.BacklogBytes))
-	state, rate := status.ForecastSteady, f.dailyRate
+	state, rate := api.ForecastSteady, f.dailyRate
 	if free < f.hourlyRate*nearHorizon*60 {
 		rate = max(rate, f.hourlyRate)
 	}
 	shrinking := f.last.BacklogBytes < f.backlog[max(0, len(f.backlog)-2)]
 	switch {
 	case stalled:
-		state = status.ForecastFilling
+		state = api.ForecastFilling
 	case f.retained > 0 && !shrinking:
-		state, rate = status.ForecastFilling, rate*f.retained
+		state, rate = api.ForecastFilling, rate*f.retained
 	}
-	return status.Forecast{State: state, Seconds: max(1, int64(min(free/rate, float64(status.MaxForecastSeconds))))}
+	return api.Forecast{State: state, Seconds: max(1, int64(min(free/rate, float64(api.MaxForecastSeconds))))}
 }
 
 // sinceRise returns the minutes since traffic rose to more than twice its usual peak, if it is still there. Otherwise it

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/segstore"
 )
 
@@ -65,41 +65,41 @@ func TestForecast(t *testing.T) {
 		capacity int64 // 0 for 20 GB
 		stalled  bool
 		from, to time.Duration // the forecast is checked all this time
-		state    status.ForecastState
+		state    api.ForecastState
 		rate     float64 // that the time must stand for, within 10 %
 	}{
-		"no traffic":               {in: silent, out: fast, to: hour, state: status.ForecastIdle},
-		"first minute":             {in: steady, out: fast, from: 5 * time.Second, to: minute, state: status.ForecastUnknown},
-		"steady":                   {in: steady, out: fast, from: 65 * time.Second, to: 5 * testDay, state: status.ForecastSteady, rate: testRate},
-		"traffic begins late":      {in: steady.during(0, hour, 0), out: fast, from: hour + 65*time.Second, to: 2 * hour, state: status.ForecastSteady, rate: testRate},
-		"one test message":         {in: silent.during(0, 5*time.Second, 30), out: fast, from: 65 * time.Second, to: hour, state: status.ForecastIdle},
-		"devices after that":       {in: steady.during(5*time.Second, 5*hour, 0), out: fast, from: 5*hour + 5*minute, to: 2 * testDay, state: status.ForecastSteady, rate: testRate},
-		"random":                   {in: func(time.Duration) float64 { return testRate * random.ExpFloat64() }, out: fast, from: hour, to: testDay, state: status.ForecastSteady, rate: testRate},
-		"hourly bursts":            {in: silent.during(0, 5*minute, 12*testRate).every(hour), out: fast, from: 12 * hour, to: 2 * testDay, state: status.ForecastSteady, rate: testRate},
-		"nightly upload":           {in: silent.during(0, hour, 24*testRate).every(testDay), out: fast, from: 2*testDay + hour, to: 5 * testDay, state: status.ForecastSteady, rate: testRate},
-		"day and night":            {in: shifts, out: fast, from: testDay, to: 4 * testDay, state: status.ForecastSteady, rate: testRate},
-		"quiet weekend":            {in: shifts.during(3*testDay, 5*testDay, testRate/10), out: fast, from: 2 * testDay, to: 6 * testDay, state: status.ForecastSteady, rate: testRate},
-		"ten times the devices":    {in: steady.during(testDay, forever, 10*testRate), out: fast, from: testDay + 5*minute, to: 3 * testDay, state: status.ForecastSteady, rate: 10 * testRate},
-		"half as many more":        {in: steady.during(testDay, forever, 1.5*testRate), out: fast, from: 2 * testDay, to: 3 * testDay, state: status.ForecastSteady, rate: 1.5 * testRate},
-		"fewer devices":            {in: steady.during(testDay, forever, testRate/10), out: fast, from: 5 * testDay, to: 6 * testDay, state: status.ForecastSteady, rate: testRate / 10},
-		"devices are gone":         {in: steady.during(testDay, forever, 0), out: fast, from: 2*testDay + 2*minute, to: 3 * testDay, state: status.ForecastIdle},
-		"catch-up after the start": {in: steady.during(0, 5*minute, 1e6), out: fast, from: 11 * minute, to: testDay, state: status.ForecastSteady, rate: testRate},
+		"no traffic":               {in: silent, out: fast, to: hour, state: api.ForecastIdle},
+		"first minute":             {in: steady, out: fast, from: 5 * time.Second, to: minute, state: api.ForecastUnknown},
+		"steady":                   {in: steady, out: fast, from: 65 * time.Second, to: 5 * testDay, state: api.ForecastSteady, rate: testRate},
+		"traffic begins late":      {in: steady.during(0, hour, 0), out: fast, from: hour + 65*time.Second, to: 2 * hour, state: api.ForecastSteady, rate: testRate},
+		"one test message":         {in: silent.during(0, 5*time.Second, 30), out: fast, from: 65 * time.Second, to: hour, state: api.ForecastIdle},
+		"devices after that":       {in: steady.during(5*time.Second, 5*hour, 0), out: fast, from: 5*hour + 5*minute, to: 2 * testDay, state: api.ForecastSteady, rate: testRate},
+		"random":                   {in: func(time.Duration) float64 { return testRate * random.ExpFloat64() }, out: fast, from: hour, to: testDay, state: api.ForecastSteady, rate: testRate},
+		"hourly bursts":            {in: silent.during(0, 5*minute, 12*testRate).every(hour), out: fast, from: 12 * hour, to: 2 * testDay, state: api.ForecastSteady, rate: testRate},
+		"nightly upload":           {in: silent.during(0, hour, 24*testRate).every(testDay), out: fast, from: 2*testDay + hour, to: 5 * testDay, state: api.ForecastSteady, rate: testRate},
+		"day and night":            {in: shifts, out: fast, from: testDay, to: 4 * testDay, state: api.ForecastSteady, rate: testRate},
+		"quiet weekend":            {in: shifts.during(3*testDay, 5*testDay, testRate/10), out: fast, from: 2 * testDay, to: 6 * testDay, state: api.ForecastSteady, rate: testRate},
+		"ten times the devices":    {in: steady.during(testDay, forever, 10*testRate), out: fast, from: testDay + 5*minute, to: 3 * testDay, state: api.ForecastSteady, rate: 10 * testRate},
+		"half as many more":        {in: steady.during(testDay, forever, 1.5*testRate), out: fast, from: 2 * testDay, to: 3 * testDay, state: api.ForecastSteady, rate: 1.5 * testRate},
+		"fewer devices":            {in: steady.during(testDay, forever, testRate/10), out: fast, from: 5 * testDay, to: 6 * testDay, state: api.ForecastSteady, rate: testRate / 10},
+		"devices are gone":         {in: steady.during(testDay, forever, 0), out: fast, from: 2*testDay + 2*minute, to: 3 * testDay, state: api.ForecastIdle},
+		"catch-up after the start": {in: steady.during(0, 5*minute, 1e6), out: fast, from: 11 * minute, to: testDay, state: api.ForecastSteady, rate: testRate},
 		"more devices after that": {in: steady.during(0, 5*minute, 1e6).during(hour, forever, 10*testRate), out: fast,
-			from: hour + 5*minute, to: testDay, state: status.ForecastSteady, rate: 10 * testRate},
-		"import": {in: steady.during(testDay, testDay+hour, 1e6), out: fast, from: testDay + hour + 2*minute, to: 3 * testDay, state: status.ForecastSteady, rate: testRate},
+			from: hour + 5*minute, to: testDay, state: api.ForecastSteady, rate: 10 * testRate},
+		"import": {in: steady.during(testDay, testDay+hour, 1e6), out: fast, from: testDay + hour + 2*minute, to: 3 * testDay, state: api.ForecastSteady, rate: testRate},
 
-		"outage":                   {in: steady, out: silent, stalled: true, from: 65 * time.Second, to: testDay, state: status.ForecastFilling, rate: testRate},
-		"outage without a warning": {in: steady, out: fast.during(hour, forever, 0), from: hour + 5*minute, to: 3 * hour, state: status.ForecastFilling, rate: testRate},
-		"slow uplink":              {in: steady, out: constant(0.75 * testRate), from: 5 * minute, to: 3 * hour, state: status.ForecastFilling, rate: testRate / 4},
-		"backlog drains":           {in: steady, out: constant(2*testRate).during(0, hour, 0), from: hour + 2*minute, to: 3 * hour, state: status.ForecastSteady, rate: testRate},
-		"backlog stays":            {in: steady, out: steady.during(0, hour, 0), from: hour + 3*minute, to: 3 * hour, state: status.ForecastSteady, rate: testRate},
+		"outage":                   {in: steady, out: silent, stalled: true, from: 65 * time.Second, to: testDay, state: api.ForecastFilling, rate: testRate},
+		"outage without a warning": {in: steady, out: fast.during(hour, forever, 0), from: hour + 5*minute, to: 3 * hour, state: api.ForecastFilling, rate: testRate},
+		"slow uplink":              {in: steady, out: constant(0.75 * testRate), from: 5 * minute, to: 3 * hour, state: api.ForecastFilling, rate: testRate / 4},
+		"backlog drains":           {in: steady, out: constant(2*testRate).during(0, hour, 0), from: hour + 2*minute, to: 3 * hour, state: api.ForecastSteady, rate: testRate},
+		"backlog stays":            {in: steady, out: steady.during(0, hour, 0), from: hour + 3*minute, to: 3 * hour, state: api.ForecastSteady, rate: testRate},
 		"disk fills within the shift": {in: shifts, out: fast.during(2*testDay+6*hour, forever, 0), stalled: true, capacity: 4 * 3600 * 2.8 * testRate,
-			from: 2*testDay + 7*hour, to: 2*testDay + 9*hour, state: status.ForecastFilling, rate: 2.8 * testRate},
+			from: 2*testDay + 7*hour, to: 2*testDay + 9*hour, state: api.ForecastFilling, rate: 2.8 * testRate},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := simulation{in: test.in, out: test.out, usage: segstore.Usage{CapacityBytes: cmp.Or(test.capacity, 20e9)}}
 			for s.runUntil(test.from); s.elapsed <= test.to; s.runUntil(s.elapsed + 35*time.Second) {
-				got, want := s.forecast(test.stalled), status.Forecast{State: test.state}
+				got, want := s.forecast(test.stalled), api.Forecast{State: test.state}
 				if test.rate > 0 {
 					want.Seconds = int64(float64(s.usage.CapacityBytes-s.usage.BacklogBytes) / test.rate)
 				}

@@ -7,26 +7,26 @@ import (
 	"sync"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
 	"cistern/agent/host/process"
-	status "cistern/agent/api"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/base/invariant"
 	"cistern/segstore/vfs"
 )
 
 // Status implements status.Gatherer.
-func (r *Reporter) Status() *status.Document {
+func (r *Reporter) Status() *api.Document {
 	now := time.Now()
-	d := &status.Document{
-		Gateway: status.Gateway{
+	d := &api.Document{
+		Gateway: api.Gateway{
 			Name: r.config.Gateway.Name, Site: r.config.Gateway.Site, ID: r.cfg.reportID(), Version: r.cfg.Version, Data: r.config.Gateway.Data,
 			Started: r.cfg.Started, UptimeSeconds: now.Sub(r.cfg.Started).Seconds(), Clock: r.cfg.Clock.Check(), TimeZone: zoneText(now),
 		},
 		Storage: r.storageStatus(),
 		Process: process.Status(),
-		MQTT:    status.MQTT{Listeners: []status.Listener{}},
-		Sources: []status.Source{},
+		MQTT:    api.MQTT{Listeners: []api.Listener{}},
+		Sources: []api.Source{},
 
 		Violations: invariant.All(),
 		Incidents:  r.cfg.Incidents.All(),
@@ -35,7 +35,7 @@ func (r *Reporter) Status() *status.Document {
 		d.MQTT, d.Sources = r.mqttStatus(servers), servers.Sources()
 	}
 	if address := r.config.Kafka.Address; address != "" {
-		d.Kafka = &status.Kafka{Address: address, Clients: r.cfg.Kafka.Clients()}
+		d.Kafka = &api.Kafka{Address: address, Clients: r.cfg.Kafka.Clients()}
 	}
 	for _, err := range r.cfg.Logins.Problems() {
 		d.MQTT.Problems = append(d.MQTT.Problems, mqtt.Problem{Kind: mqtt.FileWrong, Reason: err.Error()})
@@ -62,8 +62,8 @@ func (r *Reporter) Status() *status.Document {
 	return d
 }
 
-func (r *Reporter) storageStatus() status.Storage {
-	s := status.Storage{Stats: r.store.Stats(), Lost: r.store.Losses()}
+func (r *Reporter) storageStatus() api.Storage {
+	s := api.Storage{Stats: r.store.Stats(), Lost: r.store.Losses()}
 	usage := r.usage()
 	r.forecaster.observe(time.Now(), usage)
 	s.CapacityBytes, s.BacklogBytes, s.AddedBytes = usage.CapacityBytes, usage.BacklogBytes, usage.AddedBytes
@@ -74,11 +74,11 @@ func (r *Reporter) storageStatus() status.Storage {
 }
 
 // mqttStatus returns the status of the MQTT server.
-func (r *Reporter) mqttStatus(servers *Servers) status.MQTT {
-	out, server := status.MQTT{Listeners: []status.Listener{}}, servers.MQTT
+func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
+	out, server := api.MQTT{Listeners: []api.Listener{}}, servers.MQTT
 	clients := server.ClientsByListener()
 	for i, addr := range server.Addrs() {
-		out.Listeners = append(out.Listeners, status.Listener{Address: addr.String(), Anonymous: r.config.MQTT.Listeners[i].Anonymous, Clients: clients[addr.String()]})
+		out.Listeners = append(out.Listeners, api.Listener{Address: addr.String(), Anonymous: r.config.MQTT.Listeners[i].Anonymous, Clients: clients[addr.String()]})
 	}
 	out.Clients, out.Problems, out.RefusedKept = int64(server.Connections()), server.Problems(), servers.RefusedKept
 	if r.config.Kafka.Address != "" {
@@ -101,12 +101,12 @@ func (r *Reporter) mqttStatus(servers *Servers) status.MQTT {
 }
 
 // Devices implements status.Gatherer.
-func (r *Reporter) Devices(filter string) *status.DeviceList {
+func (r *Reporter) Devices(filter string) *api.DeviceList {
 	servers := r.cfg.Servers()
 	if servers == nil {
-		return status.ListDevices(func(func(mqtt.Device) bool) {}, nil, filter)
+		return api.ListDevices(func(func(mqtt.Device) bool) {}, nil, filter)
 	}
-	return status.ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), filter)
+	return api.ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), filter)
 }
 
 // reportID returns status.Report.ID. Names are unique on a site, so a member with a new card keeps its row at the centre.
@@ -126,12 +126,12 @@ func ShortID(text string) string {
 // trafficMeter finds the status.Traffic of a gateway.
 type trafficMeter struct {
 	mu              sync.Mutex
-	stored, drained status.CadenceMeter
+	stored, drained api.CadenceMeter
 }
 
-func (m *trafficMeter) update(now time.Time, d *status.Document) status.Traffic {
+func (m *trafficMeter) update(now time.Time, d *api.Document) api.Traffic {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	stored, drained := d.Counts()
-	return status.Traffic{Stored: m.stored.Update(now, stored), Drained: m.drained.Update(now, drained)}
+	return api.Traffic{Stored: m.stored.Update(now, stored), Drained: m.drained.Update(now, drained)}
 }

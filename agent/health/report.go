@@ -15,11 +15,11 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	login "cistern/agent/admin/basicauth"
+	"cistern/agent/admin/basicauth"
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/host/clock"
-	update "cistern/agent/rollout/upgrade"
-	status "cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
@@ -29,7 +29,7 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/firmware/board"
 	"cistern/gossip/base/incident"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
@@ -45,7 +45,7 @@ type Config struct {
 	Version    string
 	InstanceID string    // of this data folder on this computer
 	Started    time.Time // of the process
-	Health     *status.Health
+	Health     *api.Health
 	Metrics    *metrics.Set
 	Logger     *slog.Logger
 
@@ -55,7 +55,7 @@ type Config struct {
 
 	Store          *segstore.Store
 	Records        *ingest.Accumulator // of Store, for the history
-	Flash          *share.Flash
+	Flash          *quota.Flash
 	Budget         *ingest.Budget // nil without a write budget
 	WriteBudget    int64          // bytes a day; 0 without a limit
 	WriteBudgetWhy string
@@ -68,23 +68,23 @@ type Config struct {
 	Kafka    *broker.Server  // may be nil without a listener for Kafka clients
 	Servers  func() *Servers // nil until devices can connect
 
-	Settings   func() *status.SettingsState // nil without settings of the site
+	Settings   func() *api.SettingsState // nil without settings of the site
 	Downlink   func() *downlink.Status
-	LastUpdate func() update.Attempt // is nil if the gateway does not run from the Debian package
+	LastUpdate func() upgrade.Attempt // is nil if the gateway does not run from the Debian package
 }
 
 // Site is the site of a gateway. site.Site implements it, and has the documentation.
 type Site interface {
-	status.Gateways
+	api.Gateways
 	ID() string
 	Agreed() *metadata.Image
-	Members() []status.Member
-	Describe(d *status.Document, addStreams func(*status.Document))
+	Members() []api.Member
+	Describe(d *api.Document, addStreams func(*api.Document))
 }
 
 // Outbox is the way to the centre. centre.Outbox implements it, and has the documentation.
 type Outbox interface {
-	Describe(*status.Document)
+	Describe(*api.Document)
 	LosesLarge() bool
 }
 
@@ -92,8 +92,8 @@ type Outbox interface {
 type Servers struct {
 	MQTT        *mqtt.Server
 	Sessions    *session.Durable
-	Login       *login.Guard // of the web page; nil if it has none
-	Sources     func() []status.Source
+	Login       *basicauth.Guard // of the web page; nil if it has none
+	Sources     func() []api.Source
 	RefusedKept int64 // messages in metadata.RefusedStream
 }
 
@@ -104,10 +104,10 @@ type Reporter struct {
 	cfg        Config
 	config     *config.Config
 	store      *segstore.Store
-	health     *status.Health
-	warnings   status.Warner
-	lastBoard  atomic.Pointer[status.Board] // nil before the first report of the board
-	received   rateMeter                    // of messages from devices and external brokers
+	health     *api.Health
+	warnings   api.Warner
+	lastBoard  atomic.Pointer[api.Board] // nil before the first report of the board
+	received   rateMeter                 // of messages from devices and external brokers
 	traffic    trafficMeter
 	forecaster forecaster
 

@@ -13,8 +13,8 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/metric"
 	"cistern/gossip/base/retry"
@@ -48,7 +48,7 @@ const (
 // gateway has no uplink, the first gateway of its site that has one sends its reports.
 type Reports struct {
 	cfg              *Config
-	status           func() *status.Document
+	status           func() *api.Document
 	unsent, unstored *metrics.Counter // lost reports
 	wake             chan struct{}    // gets a value when a report is due before the interval ends
 	isCut            atomic.Bool      // see SkipLast
@@ -75,7 +75,7 @@ type report struct {
 	value   []byte
 }
 
-func newReports(c *Config, gather func() *status.Document) *Reports {
+func newReports(c *Config, gather func() *api.Document) *Reports {
 	lost := func(reason string) *metrics.Counter {
 		return metric.Counter(c.Metrics, "cistern_reports_lost_total", "Reports of gateways that were not sent to the centre, or not stored.", "reason", reason)
 	}
@@ -134,7 +134,7 @@ func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 
 // check notes the warnings and the uplink's state. If a warning has begun or ended, the uplink has come up, or records wait
 // for the reason of a warning, the next report is due.
-func (r *Reports) check(d *status.Document) {
+func (r *Reports) check(d *api.Document) {
 	signs := signsOf(d)
 	if signs == r.signs {
 		return
@@ -146,12 +146,12 @@ func (r *Reports) check(d *status.Document) {
 // signsOf returns the codes of the active warnings, whether records wait for the reason of one, the outcomes of changes through the
 // centre, and whether the uplink is up.
 // Then it also has the gateway's ID, which changes when its site forms. Without a new report the centre would not know it as a member.
-func signsOf(d *status.Document) string {
+func signsOf(d *api.Document) string {
 	var signs strings.Builder
 	waits := d.BacklogTotal().Records > 0
 	for _, w := range d.Health {
 		signs.WriteString(string(w.Code) + " ")
-		if waits && slices.Contains(status.UplinkCodes, w.Code) {
+		if waits && slices.Contains(api.UplinkCodes, w.Code) {
 			signs.WriteString("waits ")
 		}
 	}
@@ -185,7 +185,7 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 		if one.gateway != d.Gateway.Name && !sendsFor(d, one) {
 			continue
 		}
-		key := status.ReportKey(d.Gateway.Site, one.gateway, one.id)
+		key := api.ReportKey(d.Gateway.Site, one.gateway, one.id)
 		if !r.post(ctx, key, one.value) {
 			return
 		}
@@ -200,7 +200,7 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 			delete(r.removed, key)
 		}
 	}
-	if own := []byte(r.cfg.InstanceID + status.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)); !bytes.Equal(own, r.cfg.Store.State().Get(postedFact)) {
+	if own := []byte(r.cfg.InstanceID + api.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)); !bytes.Equal(own, r.cfg.Store.State().Get(postedFact)) {
 		r.cfg.Store.State().Put(postedFact, own)
 	}
 }
@@ -223,7 +223,7 @@ func (r *Reports) notePosted(one report, key string) {
 
 // sendsFor reports whether this gateway sends a report of another one: that one has no uplink, and this one is the first
 // that has. If two gateways do, the report arrives twice, which does no harm.
-func sendsFor(d *status.Document, other report) bool {
+func sendsFor(d *api.Document, other report) bool {
 	if other.uplink == drain.UplinkUp || other.id != "" && other.id != d.Gateway.ID { // with another ID it has not joined yet
 		return false
 	}
@@ -231,7 +231,7 @@ func sendsFor(d *status.Document, other report) bool {
 		if m.Self {
 			return true
 		}
-		if m.State == status.MemberAlive && m.Uplink == drain.UplinkUp {
+		if m.State == api.MemberAlive && m.Uplink == drain.UplinkUp {
 			return false
 		}
 	}
@@ -245,14 +245,14 @@ func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
 	err := r.cfg.Poster.Post(ctx, metadata.StatusStream, key, value)
 	if err == nil {
 		r.refusedAt = time.Time{}
-		r.cfg.Health.Clear(status.ReportsRefused)
+		r.cfg.Health.Clear(api.ReportsRefused)
 		return true
 	}
 	r.unsent.Inc()
 	r.cfg.Logger.Debug("a report was not sent to the centre", "key", key, "error", err)
 	if drain.KindOf(err) != drain.Retry {
 		r.refusedAt = time.Now()
-		r.cfg.Health.Set(status.ReportsRefused, "%s", err)
+		r.cfg.Health.Set(api.ReportsRefused, "%s", err)
 	}
 	return false
 }
@@ -269,7 +269,7 @@ func (r *Reports) noteMembers() {
 	if _, isMember := image.Member(r.cfg.File.Gateway.Name); !isMember {
 		return
 	}
-	keyOf := func(name string) string { return status.ReportKey(r.cfg.File.Gateway.Site, name, r.cfg.reportID()) }
+	keyOf := func(name string) string { return api.ReportKey(r.cfg.File.Gateway.Site, name, r.cfg.reportID()) }
 	members := map[string]bool{}
 	for _, m := range image.Members {
 		members[m.Name] = true
@@ -286,15 +286,15 @@ func (r *Reports) noteMembers() {
 
 // key returns the key of a gateway on the site, which has no ID.
 func (r *Reports) key(gateway string) string {
-	return status.ReportKey(r.cfg.File.Gateway.Site, gateway, "")
+	return api.ReportKey(r.cfg.File.Gateway.Site, gateway, "")
 }
 
 // collect makes the report of this gateway, and asks the others of the site for theirs. A gateway that does not answer in
 // time is left out. This gateway's report is the first.
-func (r *Reports) collect(ctx context.Context, d *status.Document, next time.Duration) []report {
+func (r *Reports) collect(ctx context.Context, d *api.Document, next time.Duration) []report {
 	r.collecting.Lock()
 	defer r.collecting.Unlock()
-	own := status.NewReport(d, next)
+	own := api.NewReport(d, next)
 	value, err := json.Marshal(own)
 	if err != nil {
 		panic("encoding a report: " + err.Error()) // plain fields of structs we own
@@ -310,17 +310,17 @@ func (r *Reports) collect(ctx context.Context, d *status.Document, next time.Dur
 	return all
 }
 
-func (r *Reports) collectOthers(ctx context.Context, site *status.Site) (all []report) {
+func (r *Reports) collectOthers(ctx context.Context, site *api.Site) (all []report) {
 	ctx, cancel := context.WithTimeout(ctx, collectMax)
 	defer cancel()
 	var others []string
 	for _, m := range site.Members {
-		if !m.Self && m.State == status.MemberAlive {
+		if !m.Self && m.State == api.MemberAlive {
 			others = append(others, m.Name)
 		}
 	}
-	for _, reply := range status.Ask(r.cfg.Site, others, func(c *status.Client) ([]byte, error) { return c.Report(ctx) }) {
-		var known status.Report
+	for _, reply := range api.Ask(r.cfg.Site, others, func(c *api.Client) ([]byte, error) { return c.Report(ctx) }) {
+		var known api.Report
 		if reply.Err == nil && json.Unmarshal(reply.Answer, &known) == nil && known.Gateway == reply.Gateway && !r.isRemoved(&known) {
 			all = append(all, report{reply.Gateway, known.ID, known.Uplink, reply.Answer})
 		}
@@ -329,7 +329,7 @@ func (r *Reports) collectOthers(ctx context.Context, site *status.Site) (all []r
 }
 
 // isRemoved reports whether a gateway has the ID of this site, and is not a member. It may not know yet that it was removed.
-func (r *Reports) isRemoved(other *status.Report) bool {
+func (r *Reports) isRemoved(other *api.Report) bool {
 	_, isMember := r.cfg.Site.Agreed().Member(other.Gateway)
 	return !isMember && other.ID != "" && other.ID == r.cfg.reportID()
 }

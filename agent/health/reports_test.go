@@ -12,8 +12,8 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/agent/admin/tail"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/incident"
@@ -49,11 +49,11 @@ func TestSendsFor(t *testing.T) {
 		{"a:alive:up *b:alive:up c:alive:none", "none", false},
 		{"a:dead:up *b:alive:up c:alive:none", "none", true},
 	} {
-		d := &status.Document{Site: &status.Site{}}
+		d := &api.Document{Site: &api.Site{}}
 		for _, text := range strings.Fields(test.members) {
 			name, isSelf := strings.CutPrefix(text, "*")
 			parts := strings.Split(name, ":")
-			m := status.Member{Name: parts[0], Self: isSelf, State: parts[1]}
+			m := api.Member{Name: parts[0], Self: isSelf, State: parts[1]}
 			m.Uplink = parts[2]
 			d.Site.Members = append(d.Site.Members, m)
 		}
@@ -75,9 +75,9 @@ func TestReportIsDue(t *testing.T) {
 				t.Errorf("a report is due after %s, want %s", time.Since(start), want)
 			}
 		}
-		d := &status.Document{}
+		d := &api.Document{}
 		flap := func() {
-			d.Health = append(d.Health, status.ActiveWarning{Warning: status.Warning{Code: "X"}})
+			d.Health = append(d.Health, api.ActiveWarning{Warning: api.Warning{Code: "X"}})
 			r.check(d)
 		}
 		due(time.Hour)
@@ -102,7 +102,7 @@ func TestReportIsDue(t *testing.T) {
 
 // The centre shows a gateway as dead only if its report has the same ID as those of the gateways that miss it.
 func TestNewIDIsReported(t *testing.T) {
-	d := &status.Document{}
+	d := &api.Document{}
 	d.Uplink.State, d.Gateway.ID = drain.UplinkUp, "its own"
 	before := signsOf(d)
 	if d.Gateway.ID = "the site's"; signsOf(d) == before {
@@ -112,12 +112,12 @@ func TestNewIDIsReported(t *testing.T) {
 
 // The first record that waits in a paused drain is reported at once: until then all records are at the centre.
 func TestWaitingRecordIsReported(t *testing.T) {
-	idle, waiting := &status.Document{Streams: []status.Stream{{}}}, &status.Document{Streams: []status.Stream{{Backlog: status.Backlog{Records: 1}}}}
+	idle, waiting := &api.Document{Streams: []api.Stream{{}}}, &api.Document{Streams: []api.Stream{{Backlog: api.Backlog{Records: 1}}}}
 	if signsOf(idle) != signsOf(waiting) {
 		t.Error("a backlog without a warning makes a report due")
 	}
-	for _, d := range []*status.Document{idle, waiting} {
-		d.Health = []status.ActiveWarning{{Warning: status.DrainPaused.Warning()}}
+	for _, d := range []*api.Document{idle, waiting} {
+		d.Health = []api.ActiveWarning{{Warning: api.DrainPaused.Warning()}}
 	}
 	if signsOf(idle) == signsOf(waiting) {
 		t.Error("the first record of a paused drain makes no report due")
@@ -132,7 +132,7 @@ func TestReportHistory(t *testing.T) {
 	a := newReporter(t)
 	now := time.Now()
 	for i := range 40 {
-		r := status.NewReport(&status.Document{Gateway: status.Gateway{Name: "g", Site: "default"}}, time.Minute)
+		r := api.NewReport(&api.Document{Gateway: api.Gateway{Name: "g", Site: "default"}}, time.Minute)
 		r.Backlog.Records = int64(i)
 		value, err := json.Marshal(r)
 		if err != nil {
@@ -142,7 +142,7 @@ func TestReportHistory(t *testing.T) {
 		await.True(t, func() bool { return a.store.Log(statusPartition).HighWatermark() == int64(i)+1 }, "%d stored reports", i+1)
 	}
 	records, source := 0, tail.Source{Store: a.store, SiteStreams: func() []metadata.StreamConfig { return nil }}
-	err := source.Tail(t.Context(), status.TailQuery{Filter: "#", Beginning: true, Stream: metadata.StatusStream}, func(*status.TailRecord) error { records++; return nil })
+	err := source.Tail(t.Context(), api.TailQuery{Filter: "#", Beginning: true, Stream: metadata.StatusStream}, func(*api.TailRecord) error { records++; return nil })
 	if records != 40 || err != nil {
 		t.Errorf("a tail has %d reports, %v; want 40", records, err)
 	}
@@ -171,14 +171,14 @@ func TestRemovedGatewayStaysRemoved(t *testing.T) {
 	file := new(config.Config)
 	file.Gateway.Name = "g0"
 	r := New(Config{File: file, Metrics: metrics.NewSet(), Site: agreedSite{image: image}}).Reports
-	g1 := &status.Report{Gateway: "g1", ID: ShortID("site")}
+	g1 := &api.Report{Gateway: "g1", ID: ShortID("site")}
 	r.noteMembers()
-	if r.isRemoved(g1) || r.isRemoved(&status.Report{Gateway: "not joined yet"}) {
+	if r.isRemoved(g1) || r.isRemoved(&api.Report{Gateway: "not joined yet"}) {
 		t.Error("a member or a new gateway counts as removed")
 	}
 	delete(image.Members, 2)
 	r.noteMembers()
-	key := status.ReportKey("", g1.Gateway, g1.ID)
+	key := api.ReportKey("", g1.Gateway, g1.ID)
 	r.notePosted(report{gateway: g1.Gateway, id: g1.ID}, key)
 	if !r.isRemoved(g1) || r.removed[key] != removedTombstones {
 		t.Errorf("removed: %t, with %d tombstones to send; want true and %d", r.isRemoved(g1), r.removed[key], removedTombstones)

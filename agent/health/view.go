@@ -7,12 +7,12 @@ import (
 	"strings"
 	"time"
 
-	page "cistern/agent/admin/webui"
+	"cistern/agent/admin/webui"
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 )
 
-var _ page.Source = (*Reports)(nil)
+var _ webui.Source = (*Reports)(nil)
 
 // Interval returns the interval that reports announce.
 func (r *Reports) Interval() time.Duration { return cmp.Or(r.cfg.File.Status.Report, reportDefault) }
@@ -32,7 +32,7 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 			g.State = fleet.Silent
 		}
 	}
-	members, isFormed := []status.Member{{Name: self.Name, Self: true}}, false
+	members, isFormed := []api.Member{{Name: self.Name, Self: true}}, false
 	if s := r.cfg.Site; s != nil {
 		members, isFormed = s.Members(), s.ID() != ""
 	}
@@ -47,8 +47,8 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 }
 
 // lastOfAbsent returns status.Document.LastReports. site may be nil.
-func (r *Reports) lastOfAbsent(site *status.Site) (all []*status.Report) {
-	absent := site.Names(func(m *status.Member) bool { return m.IsDead() || m.State == status.MemberLeft })
+func (r *Reports) lastOfAbsent(site *api.Site) (all []*api.Report) {
+	absent := site.Names(func(m *api.Member) bool { return m.IsDead() || m.State == api.MemberLeft })
 	for _, g := range r.fleet.Gateways(time.Now(), "") {
 		if slices.Contains(absent, g.Name) {
 			all = append(all, g.Report)

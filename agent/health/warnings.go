@@ -5,40 +5,40 @@ import (
 	"fmt"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/host/clock"
-	status "cistern/agent/api"
 )
 
 // warn updates all warnings, and adds the active ones to the status. Package status says how to add one.
-func (r *Reporter) warn(d *status.Document) {
+func (r *Reporter) warn(d *api.Document) {
 	h := r.health
 	r.warnOfGateway(d)
-	h.Update(status.UplinkLosesLarge, r.cfg.Outbox.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
+	h.Update(api.UplinkLosesLarge, r.cfg.Outbox.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
 	if servers := r.cfg.Servers(); servers != nil {
 		problem := servers.Sessions.Problem()
-		h.Update(status.SessionsNotKept, problem != "", "%s", problem)
+		h.Update(api.SessionsNotKept, problem != "", "%s", problem)
 	}
 	problem := r.cfg.Retained.Problem()
-	h.Update(status.RetainedNotKept, problem != "", "%s", problem)
-	status.WarnOfBoard(h, d)
+	h.Update(api.RetainedNotKept, problem != "", "%s", problem)
+	api.WarnOfBoard(h, d)
 	if r.cfg.LastUpdate != nil {
-		status.WarnOfUpdate(h, r.cfg.LastUpdate())
+		api.WarnOfUpdate(h, r.cfg.LastUpdate())
 	}
-	status.WarnOfSettings(h, d.Settings)
-	status.WarnOfDownlink(h, d)
-	status.WarnOfDevices(h, &d.MQTT)
+	api.WarnOfSettings(h, d.Settings)
+	api.WarnOfDownlink(h, d)
+	api.WarnOfDevices(h, &d.MQTT)
 	d.Health = h.Active()
 }
 
 // warnOfGateway updates the warnings about flash, the clock, the drain, the site and the sources.
-func (r *Reporter) warnOfGateway(d *status.Document) {
+func (r *Reporter) warnOfGateway(d *api.Document) {
 	h, s := r.health, &d.Storage
-	h.Update(status.StoreLatched, s.Latched, "%s", s.LatchCause)
-	h.Update(status.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))
-	h.Update(status.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
+	h.Update(api.StoreLatched, s.Latched, "%s", s.LatchCause)
+	h.Update(api.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))
+	h.Update(api.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	zone := ZoneWarning(&r.config.Uplink)
-	h.Update(status.TimeZoneUnknown, zone != "", "%s", zone)
+	h.Update(api.TimeZoneUnknown, zone != "", "%s", zone)
 	r.warnings.Warn(h, d)
 	r.checkDisk(d)
 	noInput, loop := InputWarning(r.config), ""
@@ -53,8 +53,8 @@ func (r *Reporter) warnOfGateway(d *status.Document) {
 			}
 		}
 	}
-	h.Update(status.SourceDown, noInput != "", "%s", noInput)
-	h.Update(status.SourceLoop, loop != "", "%s", loop)
+	h.Update(api.SourceDown, noInput != "", "%s", noInput)
+	h.Update(api.SourceLoop, loop != "", "%s", loop)
 }
 
 // InputWarning returns a warning if no records can come in. A gateway of a site gets those of other gateways.

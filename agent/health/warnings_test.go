@@ -6,51 +6,51 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/host/clock"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/source"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/segstore"
 )
 
 func TestWarningsOfGateway(t *testing.T) {
 	for name, test := range map[string]struct {
-		doc  status.Document
-		want status.Code // "" for none
+		doc  api.Document
+		want api.Code // "" for none
 	}{
-		"no problem":      {status.Document{}, ""},
-		"full, drained":   {status.Document{Storage: status.Storage{Stats: segstore.Stats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
-		"latched":         {status.Document{Storage: status.Storage{Stats: segstore.Stats{Latched: true}}}, status.StoreLatched},
-		"uplink down":     {status.Document{Uplink: drain.Uplink{State: drain.UplinkDown}}, status.UplinkDown},
-		"uplink connects": {status.Document{Uplink: drain.Uplink{State: drain.UplinkConnecting, Since: time.Now()}}, ""},
-		"centre too old":  {status.Document{Uplink: drain.Uplink{State: drain.UplinkUp, TooOld: "the brokers lack Fetch"}}, status.CentreTooOld},
-		"fallbacks":       {status.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Fallbacks: []drain.Fallback{{Name: drain.NoLeases}}}}, status.UpstreamLimited},
-		"centre drops":    {status.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Drops: "3 records"}}, status.CentreDrops},
-		"clock not set":   {status.Document{Gateway: status.Gateway{Clock: clock.Unset}}, status.ClockUnset},
-		"broker down":     {status.Document{Sources: []status.Source{{Status: source.Status{Error: "refused"}}}}, status.SourceDown},
-		"topic refused":   {status.Document{Sources: []status.Source{{Status: source.Status{Connected: true, Subscriptions: []source.Subscription{{Error: "refused"}}}}}}, status.SourceDown},
-		"broker connects": {status.Document{Sources: []status.Source{{}}}, ""},
-		"flash full":      {status.Document{Sources: []status.Source{{Status: source.Status{Connected: true, Error: "flash is full"}}}}, ""},
+		"no problem":      {api.Document{}, ""},
+		"full, drained":   {api.Document{Storage: api.Storage{Stats: segstore.Stats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
+		"latched":         {api.Document{Storage: api.Storage{Stats: segstore.Stats{Latched: true}}}, api.StoreLatched},
+		"uplink down":     {api.Document{Uplink: drain.Uplink{State: drain.UplinkDown}}, api.UplinkDown},
+		"uplink connects": {api.Document{Uplink: drain.Uplink{State: drain.UplinkConnecting, Since: time.Now()}}, ""},
+		"centre too old":  {api.Document{Uplink: drain.Uplink{State: drain.UplinkUp, TooOld: "the brokers lack Fetch"}}, api.CentreTooOld},
+		"fallbacks":       {api.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Fallbacks: []drain.Fallback{{Name: drain.NoLeases}}}}, api.UpstreamLimited},
+		"centre drops":    {api.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Drops: "3 records"}}, api.CentreDrops},
+		"clock not set":   {api.Document{Gateway: api.Gateway{Clock: clock.Unset}}, api.ClockUnset},
+		"broker down":     {api.Document{Sources: []api.Source{{Status: source.Status{Error: "refused"}}}}, api.SourceDown},
+		"topic refused":   {api.Document{Sources: []api.Source{{Status: source.Status{Connected: true, Subscriptions: []source.Subscription{{Error: "refused"}}}}}}, api.SourceDown},
+		"broker connects": {api.Document{Sources: []api.Source{{}}}, ""},
+		"flash full":      {api.Document{Sources: []api.Source{{Status: source.Status{Connected: true, Error: "flash is full"}}}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := config.Default()
-			a := New(Config{File: &c, Health: new(status.Health), Metrics: metrics.NewSet(), Flash: share.NewFlash(0, nil)})
+			a := New(Config{File: &c, Health: new(api.Health), Metrics: metrics.NewSet(), Flash: quota.NewFlash(0, nil)})
 			a.warnOfGateway(&test.doc)
 			active := a.health.Active()
 			switch {
 			case test.want == "" && len(active) > 0, test.want != "" && (len(active) != 1 || active[0].Code != test.want):
 				t.Errorf("got %+v, want %q", active, test.want)
 			}
-			a.warnOfGateway(&status.Document{})
+			a.warnOfGateway(&api.Document{})
 			if left := a.health.Active(); len(left) > 0 {
 				t.Errorf("afterwards: got warnings %+v, want none", left)
 			}
 			a.config.MQTT.Listeners = nil
-			a.warnOfGateway(&status.Document{})
-			if active := a.health.Active(); len(active) != 1 || active[0].Code != status.SourceDown {
-				t.Errorf("without a listener and a source: got warnings %+v, want %s", active, status.SourceDown)
+			a.warnOfGateway(&api.Document{})
+			if active := a.health.Active(); len(active) != 1 || active[0].Code != api.SourceDown {
+				t.Errorf("without a listener and a source: got warnings %+v, want %s", active, api.SourceDown)
 			}
 		})
 	}

@@ -9,19 +9,19 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 )
 
 // keyBaseline has the baselines. They are in the table because the gateway that took a change restarts, and another one may judge it.
 const keyBaseline = "baseline"
 
 // baselines has what flowed before a revision was proposed, by revision.
-type baselines map[int64]status.Flow
+type baselines map[int64]api.Flow
 
 // observe returns the baseline for a document. The error says that the document would stop a topic.
-func (s *Settings) observe(ctx context.Context, site *settings.Site, d *settings.Document) (flow status.Flow, err error) {
+func (s *Settings) observe(ctx context.Context, site *siteconfig.Site, d *siteconfig.Document) (flow api.Flow, err error) {
 	next, err := s.folder.Validate(d)
 	if err == nil {
 		err = s.gateway.checkTopics(ctx, &next)
@@ -34,7 +34,7 @@ func (s *Settings) observe(ctx context.Context, site *settings.Site, d *settings
 	} else {
 		flow = s.gateway.Observe(ctx)
 	}
-	flow.ChangesACL = slices.ContainsFunc(settings.ChangedOptions(cmp.Or(site.Confirmed, site.Inherited), d), affectsACL)
+	flow.ChangesACL = slices.ContainsFunc(siteconfig.ChangedOptions(cmp.Or(site.Confirmed, site.Inherited), d), affectsACL)
 	return flow, nil
 }
 
@@ -45,7 +45,7 @@ func affectsACL(option string) bool {
 
 // putBaseline stores the baseline of a revision that is about to be proposed. It keeps that of a pending revision, which is still
 // judged if the proposal fails.
-func (s *Settings) putBaseline(ctx context.Context, site *settings.Site, revision int64, flow status.Flow) error {
+func (s *Settings) putBaseline(ctx context.Context, site *siteconfig.Site, revision int64, flow api.Flow) error {
 	all := baselines{}
 	if p := site.Pending(); p != nil {
 		all[p.Revision] = s.baseline(p.Revision)
@@ -59,7 +59,7 @@ func (s *Settings) putBaseline(ctx context.Context, site *settings.Site, revisio
 }
 
 // baseline returns the flow before a revision. It is zero if an earlier version has proposed that.
-func (s *Settings) baseline(revision int64) status.Flow {
+func (s *Settings) baseline(revision int64) api.Flow {
 	var all baselines
 	value, _ := s.table.Get(keyBaseline)
 	_ = json.Unmarshal(value, &all) // no value, no baseline
@@ -67,7 +67,7 @@ func (s *Settings) baseline(revision int64) status.Flow {
 }
 
 // obstacle returns the reason why a proposed document can't be committed now, or "".
-func (s *Settings) obstacle(ctx context.Context, site *settings.Site, d *settings.Document) string {
+func (s *Settings) obstacle(ctx context.Context, site *siteconfig.Site, d *siteconfig.Document) string {
 	s.judging.Lock()
 	defer s.judging.Unlock()
 	if missing := site.Missing(d.Revision); len(missing) > 0 {
@@ -89,7 +89,7 @@ func (s *Settings) obstacle(ctx context.Context, site *settings.Site, d *setting
 }
 
 // checkRollout carries out status.CheckRollout.
-func (s *Settings) checkRollout(ctx context.Context) (h status.RolloutHealth, err error) {
+func (s *Settings) checkRollout(ctx context.Context) (h api.RolloutHealth, err error) {
 	site, err := s.get(ctx)
 	if err != nil {
 		return h, err

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"cistern/agent/admin/audit"
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
 	"cistern/gossip/transport/sitekey"
@@ -23,8 +23,8 @@ const keyRefused = "refused"
 
 // refusal is a change of an operator that did not come on trial. It has the signature, since it blocks older changes.
 type refusal struct {
-	Change settings.Change `json:"change"`
-	Reason string          `json:"reason"`
+	Change siteconfig.Change `json:"change"`
+	Reason string            `json:"reason"`
 }
 
 // changeAgeMax limits the time for which the centre can hold a change back.
@@ -56,7 +56,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	switch last := max(site.NextRevision()-1, refused.Change.Revision); {
 	case site.Confirmed.Has(&o.Change):
 		record.Result = audit.Repeated
-		return json.Marshal(settings.Outcome{Revision: o.Revision, State: settings.Kept})
+		return json.Marshal(siteconfig.Outcome{Revision: o.Revision, State: siteconfig.Kept})
 	case site.Proposed.Has(&o.Change):
 		record.Result = audit.Repeated
 		return json.Marshal(site.Outcome())
@@ -69,7 +69,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	if now, isKnown := s.gateway.Now(); isKnown && operator.CheckRevision(uint64(o.Revision), now) != nil {
 		return nil, errors.New("it was signed in the future: correct the clock of the desk")
 	}
-	var before status.Flow
+	var before api.Flow
 	d, err := s.derive(site, o)
 	if err == nil && !o.Force {
 		before, err = s.observe(ctx, site, d)
@@ -78,7 +78,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 		value, _ := json.Marshal(refusal{o.Change, err.Error()}) // it has only strings and numbers
 		return nil, errors.Join(err, s.table.Put(ctx, keyRefused, value))
 	}
-	record.Details = change{d.Revision, settings.ChangedOptions(site.Confirmed, d), o.Force}
+	record.Details = change{d.Revision, siteconfig.ChangedOptions(site.Confirmed, d), o.Force}
 	if err := s.putBaseline(ctx, site, d.Revision, before); err != nil {
 		return nil, err
 	}
@@ -87,11 +87,11 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	}
 	record.Result = audit.OK
 	s.gateway.Logger.Info("a change of the site's settings has come through the centre", "revision", d.Revision)
-	return json.Marshal(settings.Outcome{Revision: d.Revision, State: settings.OnTrial})
+	return json.Marshal(siteconfig.Outcome{Revision: d.Revision, State: siteconfig.OnTrial})
 }
 
 // open returns an order and its operator, if that has signed it for this site.
-func (s *Settings) open(sealed []byte) (o *settings.Order, by operator.PublicKey, err error) {
+func (s *Settings) open(sealed []byte) (o *siteconfig.Order, by operator.PublicKey, err error) {
 	c := s.gateway.Config
 	if len(s.operators) == 0 {
 		return nil, by, errors.New("the site takes no settings through the centre: it has no operators in [site]")
@@ -100,7 +100,7 @@ func (s *Settings) open(sealed []byte) (o *settings.Order, by operator.PublicKey
 	if err != nil {
 		return nil, by, err
 	}
-	if o, err = settings.OpenOrder(sealed, keys); err != nil {
+	if o, err = siteconfig.OpenOrder(sealed, keys); err != nil {
 		return nil, by, err
 	}
 	if by, err = o.Verify(s.operators, c.Gateway.Site); err != nil {
@@ -121,7 +121,7 @@ func (s *Settings) refused() (r refusal) {
 
 // derive returns the document to propose for an order, or the reason to refuse it. If an earlier change is still on trial, the
 // document has both.
-func (s *Settings) derive(site *settings.Site, o *settings.Order) (*settings.Document, error) {
+func (s *Settings) derive(site *siteconfig.Site, o *siteconfig.Order) (*siteconfig.Document, error) {
 	if now, isKnown := s.gateway.Now(); isKnown && now.Sub(time.Unix(o.Revision, 0)) > changeAgeMax {
 		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(changeAgeMax))
 	}
@@ -153,9 +153,9 @@ func (s *Settings) derive(site *settings.Site, o *settings.Order) (*settings.Doc
 }
 
 // refusalOf returns the reason of a gateway that does not use a document, or "".
-func refusalOf(site *settings.Site, d *settings.Document) string {
+func refusalOf(site *siteconfig.Site, d *siteconfig.Document) string {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
-		if r := site.Reports[name]; r.Revision == d.Revision && r.Phase == settings.Refused {
+		if r := site.Reports[name]; r.Revision == d.Revision && r.Phase == siteconfig.Refused {
 			return name + ": " + r.Reason
 		}
 	}
@@ -165,7 +165,7 @@ func refusalOf(site *settings.Site, d *settings.Document) string {
 // judge does for a change through the centre what the operator's command does for others. It confirms the change when the site
 // works with it. It cancels the change if a gateway has refused it, or if the trial is over here. The leader of the table judges
 // all the time, the others only at that end.
-func (s *Settings) judge(ctx context.Context, site *settings.Site, trial *settings.Document) error {
+func (s *Settings) judge(ctx context.Context, site *siteconfig.Site, trial *siteconfig.Document) error {
 	d := site.Pending()
 	if d == nil || d.Derived == nil {
 		return nil
@@ -188,12 +188,12 @@ func (s *Settings) judge(ctx context.Context, site *settings.Site, trial *settin
 			return nil
 		}
 	}
-	site.Cancelled = settings.Cancellation{Revision: d.Revision, Reason: reason} // also if the others can't be notified
+	site.Cancelled = siteconfig.Cancellation{Revision: d.Revision, Reason: reason} // also if the others can't be notified
 	return s.conclude("config.cancel", d, s.cancel(ctx, site.Cancelled))
 }
 
 // conclude records the end of a rollout that the site has judged by itself, unless err says that it is not stored. It returns err.
-func (s *Settings) conclude(action string, d *settings.Document, err error) error {
+func (s *Settings) conclude(action string, d *siteconfig.Document, err error) error {
 	if err == nil {
 		s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "health check", Action: action, Details: change{Revision: d.Revision}, Result: audit.OK})
 	}
@@ -201,13 +201,13 @@ func (s *Settings) conclude(action string, d *settings.Document, err error) erro
 }
 
 // noteOutcomes stores the outcomes of the last changes through the centre, for Describe.
-func (s *Settings) noteOutcomes(site *settings.Site) {
-	var all []settings.Outcome
+func (s *Settings) noteOutcomes(site *siteconfig.Site) {
+	var all []siteconfig.Outcome
 	if o := site.Outcome(); o != nil {
 		all = append(all, *o)
 	}
 	if r := s.refused(); r.Change.Revision >= site.NextRevision() {
-		all = append(all, settings.Outcome{Revision: r.Change.Revision, State: settings.NotAllowed, Reason: r.Reason})
+		all = append(all, siteconfig.Outcome{Revision: r.Change.Revision, State: siteconfig.NotAllowed, Reason: r.Reason})
 	}
 	s.outcomes.Store(&all)
 }

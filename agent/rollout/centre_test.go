@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"cistern/agent/admin/audit"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
-	status "cistern/agent/api"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
@@ -31,33 +31,33 @@ type remoteSite struct {
 	anna    *operator.Key
 	siteKey sitekey.Key
 	now     time.Time
-	status  *status.Document
+	status  *api.Document
 	audited []audit.Record
 }
 
 func newRemoteSite(t *testing.T) *remoteSite {
 	anna, err := operator.Generate("anna")
 	await.NoError(t, err)
-	s := &remoteSite{t: t, anna: anna, siteKey: sitekey.Key{1}, now: time.Unix(1_800_000_000, 0), status: new(status.Document)}
+	s := &remoteSite{t: t, anna: anna, siteKey: sitekey.Key{1}, now: time.Unix(1_800_000_000, 0), status: new(api.Document)}
 	c := config.Default()
 	c.Gateway.Name, c.Gateway.Site, c.Site.Operators, c.Site.KeyFile = "g", "plant-7", []string{anna.Public().String()}, filepath.Join(t.TempDir(), "key")
 	await.NoError(t, s.siteKey.Save(c.Site.KeyFile))
-	folder, err := settings.Open(t.TempDir(), func(config.Config) error { return nil })
+	folder, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return nil })
 	await.NoError(t, err)
 	g := Gateway{Config: &c, Site: siteOfOne{}, Logger: slog.New(slog.DiscardHandler),
-		Now: func() (time.Time, bool) { return s.now, true }, Documents: func(context.Context) []*status.Document { return []*status.Document{s.status} }, RecentTopics: func(context.Context) map[string]string { return nil }, Audit: func(r audit.Record) { s.audited = append(s.audited, r) }}
+		Now: func() (time.Time, bool) { return s.now, true }, Documents: func(context.Context) []*api.Document { return []*api.Document{s.status} }, RecentTopics: func(context.Context) map[string]string { return nil }, Audit: func(r audit.Record) { s.audited = append(s.audited, r) }}
 	s.Settings = OpenSettings(g, folder, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
 	return s
 }
 
 // order returns an order that sets a key. It is signed this many seconds from now.
-func (s *remoteSite) order(seconds int64, key, value string) *settings.Order {
-	o := &settings.Order{Change: settings.Change{Site: "plant-7", Revision: s.now.Unix() + seconds, Trial: time.Hour}}
+func (s *remoteSite) order(seconds int64, key, value string) *siteconfig.Order {
+	o := &siteconfig.Order{Change: siteconfig.Change{Site: "plant-7", Revision: s.now.Unix() + seconds, Trial: time.Hour}}
 	await.NoError(s.t, o.Set(key, value))
 	return o
 }
 
-func (s *remoteSite) seal(o *settings.Order, by *operator.Key, k sitekey.Key) []byte {
+func (s *remoteSite) seal(o *siteconfig.Order, by *operator.Key, k sitekey.Key) []byte {
 	sealed, err := o.Seal(by, k)
 	await.NoError(s.t, err)
 	return sealed
@@ -72,30 +72,30 @@ func (s *remoteSite) expect(sealed []byte, want string) {
 	}
 }
 
-func (s *remoteSite) take(o *settings.Order, want string) {
+func (s *remoteSite) take(o *siteconfig.Order, want string) {
 	s.t.Helper()
 	s.expect(s.seal(o, s.anna, s.siteKey), want)
 }
 
-func (s *remoteSite) content() *settings.Site {
+func (s *remoteSite) content() *siteconfig.Site {
 	site, _ := s.site()
 	return site
 }
 
 // judgeAfter reports a phase of the proposed document, and returns the state of the change after the site has judged it.
-func (s *remoteSite) judgeAfter(phase settings.Phase) string {
+func (s *remoteSite) judgeAfter(phase siteconfig.Phase) string {
 	s.t.Helper()
 	ctx := await.Context(s.t)
-	await.NoError(s.t, s.report(ctx, settings.Report{Revision: s.content().Proposed.Revision, Phase: phase}))
+	await.NoError(s.t, s.report(ctx, siteconfig.Report{Revision: s.content().Proposed.Revision, Phase: phase}))
 	await.NoError(s.t, s.judge(ctx, s.content(), nil))
 	return s.content().Outcome().State
 }
 
-func (s *remoteSite) keep(o *settings.Order) {
+func (s *remoteSite) keep(o *siteconfig.Order) {
 	s.t.Helper()
-	s.take(o, settings.OnTrial)
+	s.take(o, siteconfig.OnTrial)
 	s.status.Downlink = &downlink.Status{IsReading: true}
-	if got := s.judgeAfter(settings.Running); got != settings.Kept {
+	if got := s.judgeAfter(siteconfig.Running); got != siteconfig.Kept {
 		s.t.Fatalf("the change is %s", got)
 	}
 }
@@ -121,7 +121,7 @@ func TestForgedOrdersChangeNothing(t *testing.T) {
 	if p := s.content().Proposed; p != nil {
 		t.Fatalf("got the proposal %+v", p)
 	}
-	s.take(o, settings.OnTrial)
+	s.take(o, siteconfig.OnTrial)
 }
 
 func TestRepeatedOrdersChangeNothing(t *testing.T) {
@@ -129,15 +129,15 @@ func TestRepeatedOrdersChangeNothing(t *testing.T) {
 	s := newRemoteSite(t)
 	kept, failed, refused := s.order(1, "log.level", "warn"), s.order(2, "log.format", "json"), s.order(3, "log.colour", "red")
 	s.keep(kept)
-	s.take(failed, settings.OnTrial)
-	s.take(failed, settings.OnTrial)
-	s.judgeAfter(settings.Refused)
-	s.take(failed, settings.TakenBack)
+	s.take(failed, siteconfig.OnTrial)
+	s.take(failed, siteconfig.OnTrial)
+	s.judgeAfter(siteconfig.Refused)
+	s.take(failed, siteconfig.TakenBack)
 	s.take(refused, "unknown key")
 	s.take(refused, "unknown key")
 	s.take(s.order(3, "log.level", "error"), "it is an old order")
 	s.keep(s.order(4, "log.level", "debug"))
-	s.take(kept, settings.Kept)
+	s.take(kept, siteconfig.Kept)
 	s.take(failed, "it is an old order")
 	if site := s.content(); site.Pending() != nil || site.Confirmed.Text != "[log]\nlevel = 'debug'\n" {
 		t.Errorf("got %+v and %+v", site.Confirmed, site.Pending())
@@ -147,24 +147,24 @@ func TestRepeatedOrdersChangeNothing(t *testing.T) {
 func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
 	t.Parallel()
 	s := newRemoteSite(t)
-	state := func(isReading bool, drainState string) *status.Document {
+	state := func(isReading bool, drainState string) *api.Document {
 		d := gatewayState(0, 0, drainState)
 		d.Downlink = &downlink.Status{IsReading: isReading}
 		return d
 	}
 	good := state(true, drain.StateIdle)
 	s.status = good
-	s.take(s.order(0, "log.level", "warn"), settings.OnTrial)
-	if got := s.judgeAfter(settings.Starting); got != settings.OnTrial {
+	s.take(s.order(0, "log.level", "warn"), siteconfig.OnTrial)
+	if got := s.judgeAfter(siteconfig.Starting); got != siteconfig.OnTrial {
 		t.Errorf("before the gateway runs it, the change is %s", got)
 	}
-	for _, s.status = range []*status.Document{state(false, drain.StateIdle), state(true, drain.StateStopped)} {
-		if got := s.judgeAfter(settings.Running); got != settings.OnTrial {
+	for _, s.status = range []*api.Document{state(false, drain.StateIdle), state(true, drain.StateStopped)} {
+		if got := s.judgeAfter(siteconfig.Running); got != siteconfig.OnTrial {
 			t.Errorf("with %+v the change is %s", s.status, got)
 		}
 	}
 	s.status = good
-	if got := s.judgeAfter(settings.Running); got != settings.Kept {
+	if got := s.judgeAfter(siteconfig.Running); got != siteconfig.Kept {
 		t.Errorf("the change is %s", got)
 	}
 	if got := s.audited; len(got) != 2 || !strings.HasPrefix(got[0].Who, "operator anna ") || got[1].Action != "config.confirm" {
@@ -192,8 +192,8 @@ func TestSecretsAreNotReadableAtTheCentre(t *testing.T) {
 func TestStolenGatewayCannotBendAChange(t *testing.T) {
 	t.Parallel()
 	s, ctx := newRemoteSite(t), await.Context(t)
-	signed := func(revision int64, isConfirmed bool, text string) *settings.Document {
-		d := &settings.Document{Site: s.siteID(), Revision: revision, Confirmed: isConfirmed, Trial: time.Hour, Text: text}
+	signed := func(revision int64, isConfirmed bool, text string) *siteconfig.Document {
+		d := &siteconfig.Document{Site: s.siteID(), Revision: revision, Confirmed: isConfirmed, Trial: time.Hour, Text: text}
 		d.Sign(s.anna)
 		return d
 	}
@@ -204,7 +204,7 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 
 	o := s.order(2, "log.level", "warn")
 	s.seal(o, s.anna, s.siteKey)
-	derive := func(from *settings.Document, change func(*settings.Document)) *settings.Document {
+	derive := func(from *siteconfig.Document, change func(*siteconfig.Document)) *siteconfig.Document {
 		d, err := o.Derive(s.siteID(), from)
 		await.NoError(t, err)
 		if change != nil {
@@ -212,18 +212,18 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 		}
 		return d
 	}
-	for name, d := range map[string]*settings.Document{
+	for name, d := range map[string]*siteconfig.Document{
 		"no base":         derive(nil, nil),
 		"an old base":     derive(old, nil),
 		"a change less":   derive(base, nil),
 		"a failed base":   derive(signed(confirmed.Revision, false, ""), nil),
-		"another text":    derive(confirmed, func(d *settings.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
-		"another file":    derive(confirmed, func(d *settings.Document) { d.Files["x"] = settings.NewFile([]byte("x")) }),
-		"a late revision": derive(confirmed, func(d *settings.Document) { d.Revision++ }),
-		"no changes":      derive(confirmed, func(d *settings.Document) { d.Derived.Changes = nil }),
-		"another step": derive(confirmed, func(d *settings.Document) {
+		"another text":    derive(confirmed, func(d *siteconfig.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
+		"another file":    derive(confirmed, func(d *siteconfig.Document) { d.Files["x"] = siteconfig.NewFile([]byte("x")) }),
+		"a late revision": derive(confirmed, func(d *siteconfig.Document) { d.Revision++ }),
+		"no changes":      derive(confirmed, func(d *siteconfig.Document) { d.Derived.Changes = nil }),
+		"another step": derive(confirmed, func(d *siteconfig.Document) {
 			d.Text = strings.Replace(d.Text, "warn", "info", 1)
-			d.Derived.Last().Steps = []settings.Step{{Path: "log.level", Value: "info"}}
+			d.Derived.Last().Steps = []siteconfig.Step{{Path: "log.level", Value: "info"}}
 		}),
 	} {
 		for _, key := range []string{keyProposed, keyConfirmed} {

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/base/human"
@@ -33,20 +33,20 @@ const (
 )
 
 // Observe returns what flows through the site now. It takes a few seconds.
-func (g *Gateway) Observe(ctx context.Context) status.Flow {
+func (g *Gateway) Observe(ctx context.Context) api.Flow {
 	first := siteState(g.Documents(ctx))
 	flow := first.flow()
-	if flow.Traffic.Stored != status.Sporadic && flow.Traffic.Drained != status.Sporadic || retry.Sleep(ctx, probeTime) != nil {
+	if flow.Traffic.Stored != api.Sporadic && flow.Traffic.Drained != api.Sporadic || retry.Sleep(ctx, probeTime) != nil {
 		return flow
 	}
 	second := siteState(g.Documents(ctx))
 	flow = second.flow()
 	stored, drained := second.grownSince(first.partitions())
 	if stored {
-		flow.Traffic.Stored = status.Steady
+		flow.Traffic.Stored = api.Steady
 	}
 	if drained {
-		flow.Traffic.Drained = status.Steady
+		flow.Traffic.Drained = api.Steady
 	}
 	return flow
 }
@@ -77,7 +77,7 @@ func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 //
 // It can't know whether a change is meant to stop something. The operator says so with --force, which gives it a zero Flow.
 type HealthCheck struct {
-	Before status.Flow
+	Before api.Flow
 
 	began time.Time // of the first call
 	start *marks    // the state at applyTime after that
@@ -92,12 +92,12 @@ type marks struct {
 
 // Missing returns what does not flow yet, or "" if the site is healthy. documents has the status of each gateway that answers, and
 // linger is uplink.linger. Call it repeatedly, from the moment at which the change is in effect.
-func (h *HealthCheck) Missing(now time.Time, documents []*status.Document, linger time.Duration) string {
+func (h *HealthCheck) Missing(now time.Time, documents []*api.Document, linger time.Duration) string {
 	site, before := siteState(documents), &h.Before
 	if h.began.IsZero() {
 		h.began = now
 	}
-	wasActive := before.Traffic.Stored != status.Silent || len(before.Clients) > 0
+	wasActive := before.Traffic.Stored != api.Silent || len(before.Clients) > 0
 	if h.start == nil && (!wasActive || now.Sub(h.began) >= applyTime) {
 		h.start = &marks{now, site.partitions(), site.rejectedConnects()}
 	}
@@ -106,13 +106,13 @@ func (h *HealthCheck) Missing(now time.Time, documents []*status.Document, linge
 		return missing
 	}
 	if h.start == nil || wasActive && now.Sub(h.start.at) < watchTime {
-		return status.Watching
+		return api.Watching
 	}
 	return cmp.Or(h.missingRecords(site), h.missingProgress(site, linger))
 }
 
 // missingInput checks the clients and the external brokers.
-func (h *HealthCheck) missingInput(now *status.Flow, site siteState) string {
+func (h *HealthCheck) missingInput(now *api.Flow, site siteState) string {
 	before := &h.Before
 	for _, port := range slices.Sorted(maps.Keys(before.Clients)) {
 		hasMoved := !site.listensOn(port) && sum(now.Clients) >= sum(before.Clients)
@@ -128,7 +128,7 @@ func (h *HealthCheck) missingInput(now *status.Flow, site siteState) string {
 			return "no gateway reads the broker " + url
 		}
 	}
-	if len(before.Clients) == 0 && before.Traffic.Stored == status.Silent {
+	if len(before.Clients) == 0 && before.Traffic.Stored == api.Silent {
 		return ""
 	}
 	if limit := site.limit(); limit != "" && !before.IsLimited && sum(now.Clients) < sum(before.Clients) {
@@ -146,7 +146,7 @@ func (h *HealthCheck) missingInput(now *status.Flow, site siteState) string {
 }
 
 // missingUplink checks the connections to the upstream, and the state of each partition's drain.
-func (h *HealthCheck) missingUplink(now *status.Flow, site siteState) string {
+func (h *HealthCheck) missingUplink(now *api.Flow, site siteState) string {
 	before := &h.Before
 	if want := min(before.Uplinks, len(site)); now.Uplinks < want {
 		return fmt.Sprintf("the upstream is reached by %s, and was by %d before%s", human.Plural(now.Uplinks, "gateway"), before.Uplinks, site.uplinkError())
@@ -184,11 +184,11 @@ func (h *HealthCheck) missingRecords(site siteState) string {
 	before := h.Before.Traffic
 	stored, drained := site.grownSince(h.start.partitions)
 	switch {
-	case before.Stored == status.Steady && !stored:
+	case before.Stored == api.Steady && !stored:
 		return "no message has been stored since the change"
-	case before.Drained == status.Steady && !drained:
+	case before.Drained == api.Steady && !drained:
 		return "no message has gone to a stream that is drained since the change"
-	case before.Stored == status.Sporadic && !stored && site.rejectedConnects() > h.start.rejectedConnects:
+	case before.Stored == api.Sporadic && !stored && site.rejectedConnects() > h.start.rejectedConnects:
 		return "devices are rejected, and no message has been stored since the change"
 	}
 	return ""
@@ -209,10 +209,10 @@ func (h *HealthCheck) missingProgress(site siteState, linger time.Duration) stri
 }
 
 // siteState has the status of the gateways that have answered.
-type siteState []*status.Document
+type siteState []*api.Document
 
-func (s siteState) flow() status.Flow {
-	f := status.Flow{Clients: map[string]int64{}, DeadLetters: s.deadLetters(), IsLimited: s.limit() != ""}
+func (s siteState) flow() api.Flow {
+	f := api.Flow{Clients: map[string]int64{}, DeadLetters: s.deadLetters(), IsLimited: s.limit() != ""}
 	isConnected := map[string]bool{}
 	for _, d := range s {
 		for _, l := range d.MQTT.Listeners {
@@ -233,7 +233,7 @@ func (s siteState) flow() status.Flow {
 		}
 		f.HasKafkaClients = f.HasKafkaClients || d.Kafka != nil && d.Kafka.Clients > 0
 		f.ReadsCommands = f.ReadsCommands || d.Downlink != nil && d.Downlink.IsReading
-		f.Traffic = status.Traffic{Stored: max(f.Traffic.Stored, d.Traffic.Stored), Drained: max(f.Traffic.Drained, d.Traffic.Drained)}
+		f.Traffic = api.Traffic{Stored: max(f.Traffic.Stored, d.Traffic.Stored), Drained: max(f.Traffic.Drained, d.Traffic.Drained)}
 	}
 	maps.DeleteFunc(isConnected, func(_ string, is bool) bool { return is })
 	f.IdleSources = slices.Sorted(maps.Keys(isConnected))
@@ -261,8 +261,8 @@ func sum(counts map[string]int64) (total int64) {
 }
 
 func (s siteState) listensOn(port string) bool {
-	return slices.ContainsFunc(s, func(d *status.Document) bool {
-		return slices.ContainsFunc(d.MQTT.Listeners, func(l status.Listener) bool { return portOf(l.Address) == port })
+	return slices.ContainsFunc(s, func(d *api.Document) bool {
+		return slices.ContainsFunc(d.MQTT.Listeners, func(l api.Listener) bool { return portOf(l.Address) == port })
 	})
 }
 

@@ -7,46 +7,46 @@ import (
 	"testing/synctest"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
 )
 
 // gatewayState returns the status of a standalone gateway with an uplink and one partition.
-func gatewayState(end, cursor int64, state string) *status.Document {
-	p := status.Partition{HighWatermark: end, PartitionStatus: drain.PartitionStatus{Cursor: cursor, State: state}}
-	return &status.Document{Uplink: drain.Uplink{State: drain.UplinkUp}, Streams: []status.Stream{{Name: "mqtt", Partitions: []status.Partition{p}}}}
+func gatewayState(end, cursor int64, state string) *api.Document {
+	p := api.Partition{HighWatermark: end, PartitionStatus: drain.PartitionStatus{Cursor: cursor, State: state}}
+	return &api.Document{Uplink: drain.Uplink{State: drain.UplinkUp}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}}
 }
 
 // busyGateway returns the status of a gateway through which one record a second flows, and which has everything else that can flow.
-func busyGateway(second int64) *status.Document {
+func busyGateway(second int64) *api.Document {
 	d := gatewayState(second+1, second, drain.StateDraining)
-	d.Streams = append(d.Streams, status.Stream{Name: "local", SiteOnly: true, Partitions: []status.Partition{{}}})
-	d.Traffic = status.Traffic{Stored: status.Sporadic, Drained: status.Sporadic} // Observe finds that it is steady
-	d.MQTT.Listeners = []status.Listener{{Address: "[::]:1883", Clients: 5}, {Address: "[::]:8883", Clients: 2}}
+	d.Streams = append(d.Streams, api.Stream{Name: "local", SiteOnly: true, Partitions: []api.Partition{{}}})
+	d.Traffic = api.Traffic{Stored: api.Sporadic, Drained: api.Sporadic} // Observe finds that it is steady
+	d.MQTT.Listeners = []api.Listener{{Address: "[::]:1883", Clients: 5}, {Address: "[::]:8883", Clients: 2}}
 	d.MQTT.Problems = []mqtt.Problem{{Kind: mqtt.MessagesRefused, Client: "rogue-1", Topic: "secret"}}
-	d.Sources = []status.Source{{Status: source.Status{URL: "mqtt://a", Connected: true}}, {Status: source.Status{URL: "mqtt://dead"}}}
-	d.Kafka = &status.Kafka{Clients: 1}
+	d.Sources = []api.Source{{Status: source.Status{URL: "mqtt://a", Connected: true}}, {Status: source.Status{URL: "mqtt://dead"}}}
+	d.Kafka = &api.Kafka{Clients: 1}
 	return d
 }
 
 // Each way in which a change can stop the flow fails the check, and nothing else does.
 func TestHealthCheck(t *testing.T) {
-	type change = func(d *status.Document, p *status.Partition)
-	freeze := func(_ *status.Document, p *status.Partition) {
+	type change = func(d *api.Document, p *api.Partition)
+	freeze := func(_ *api.Document, p *api.Partition) {
 		p.HighWatermark, p.Cursor, p.State = 1, 1, drain.StateIdle
 	}
-	stop := func(_ *status.Document, p *status.Partition) {
+	stop := func(_ *api.Document, p *api.Partition) {
 		p.Cursor, p.State, p.Reason = 0, drain.StateStopped, "no topic"
 	}
-	offline := func(d *status.Document, p *status.Partition) {
+	offline := func(d *api.Document, p *api.Partition) {
 		d.Uplink.State, p.Cursor, p.State = drain.UplinkDown, 0, drain.StateConnecting
 	}
-	deny := func(d *status.Document, _ *status.Partition) {
+	deny := func(d *api.Document, _ *api.Partition) {
 		d.MQTT.Problems[0] = mqtt.Problem{Kind: mqtt.MessagesRefused, Client: "stranger", Topic: "other", Reason: "the access rules do not allow it"}
 	}
-	limit := func(d *status.Document, _ *status.Partition) {
+	limit := func(d *api.Document, _ *api.Partition) {
 		d.MQTT.Listeners[0].Clients, d.MQTT.Problems[0] = 1, mqtt.Problem{Kind: mqtt.ShareUsedUp, Reason: "it has the most connections"}
 	}
 	for name, test := range map[string]struct {
@@ -60,47 +60,47 @@ func TestHealthCheck(t *testing.T) {
 		"stopped before":     {before: stop, after: stop},
 		"wrong broker":       {after: offline, want: "the upstream is reached by 0 gateways"},
 		"offline before":     {before: offline, after: offline},
-		"no acks":            {after: func(_ *status.Document, p *status.Partition) { p.Cursor = 0 }, want: "no record of mqtt/0 has reached"},
-		"long linger":        {after: func(_ *status.Document, p *status.Partition) { p.Cursor = 0 }, linger: 10 * time.Minute},
-		"paced":              {after: func(_ *status.Document, p *status.Partition) { p.Cursor, p.State = 0, drain.StatePaced }},
-		"dead letters":       {after: func(d *status.Document, _ *status.Partition) { d.Quarantine = &status.Quarantine{Records: 1} }, want: "dead-letter queue"},
+		"no acks":            {after: func(_ *api.Document, p *api.Partition) { p.Cursor = 0 }, want: "no record of mqtt/0 has reached"},
+		"long linger":        {after: func(_ *api.Document, p *api.Partition) { p.Cursor = 0 }, linger: 10 * time.Minute},
+		"paced":              {after: func(_ *api.Document, p *api.Partition) { p.Cursor, p.State = 0, drain.StatePaced }},
+		"dead letters":       {after: func(d *api.Document, _ *api.Partition) { d.Quarantine = &api.Quarantine{Records: 1} }, want: "dead-letter queue"},
 		"nothing arrives":    {after: freeze, want: "no message has been stored"},
 		"one message before": {before: freeze, after: freeze},
-		"wrong passwords": {before: freeze, after: func(d *status.Document, p *status.Partition) {
+		"wrong passwords": {before: freeze, after: func(d *api.Document, p *api.Partition) {
 			d.MQTT.ConnectsRefused = p.HighWatermark
 			freeze(d, p)
 		}, want: "devices are rejected"},
-		"routed to a local stream": {after: func(d *status.Document, p *status.Partition) {
+		"routed to a local stream": {after: func(d *api.Document, p *api.Partition) {
 			d.Streams[1].Partitions[0].HighWatermark = p.HighWatermark
 			freeze(d, p)
 		}, want: "no message has gone to a stream that is drained"},
-		"new stream without a topic": {after: func(d *status.Document, _ *status.Partition) {
+		"new stream without a topic": {after: func(d *api.Document, _ *api.Partition) {
 			d.Streams = append(d.Streams, gatewayState(0, 0, drain.StateStopped).Streams[0])
 			d.Streams[2].Name = "new"
 		}, want: "the drain of new/0"},
-		"one listener is broken": {after: func(d *status.Document, _ *status.Partition) { d.MQTT.Listeners[1].Clients = 0 }, want: "port 8883"},
-		"a listener is gone":     {after: func(d *status.Document, _ *status.Partition) { d.MQTT.Listeners = d.MQTT.Listeners[:1] }, want: "port 8883"},
-		"its devices have moved": {after: func(d *status.Document, _ *status.Partition) { d.MQTT.Listeners[1].Address = ":8884" }},
-		"Kafka clients":          {after: func(d *status.Document, _ *status.Partition) { d.Kafka = nil }, want: "no Kafka client"},
-		"source":                 {after: func(d *status.Document, _ *status.Partition) { d.Sources[0].Connected = false }, want: "mqtt://a"},
-		"a limit stops one device": {after: func(d *status.Document, _ *status.Partition) {
+		"one listener is broken": {after: func(d *api.Document, _ *api.Partition) { d.MQTT.Listeners[1].Clients = 0 }, want: "port 8883"},
+		"a listener is gone":     {after: func(d *api.Document, _ *api.Partition) { d.MQTT.Listeners = d.MQTT.Listeners[:1] }, want: "port 8883"},
+		"its devices have moved": {after: func(d *api.Document, _ *api.Partition) { d.MQTT.Listeners[1].Address = ":8884" }},
+		"Kafka clients":          {after: func(d *api.Document, _ *api.Partition) { d.Kafka = nil }, want: "no Kafka client"},
+		"source":                 {after: func(d *api.Document, _ *api.Partition) { d.Sources[0].Connected = false }, want: "mqtt://a"},
+		"a limit stops one device": {after: func(d *api.Document, _ *api.Partition) {
 			d.MQTT.Problems[0] = mqtt.Problem{Kind: mqtt.MessagesRefused, Client: "press", Topic: "plant/a", Reason: "too large"}
 		}, want: `client "press", topic "plant/a" is rejected now`},
 		"ACL stops one device":             {after: deny, changesACL: true, want: `client "stranger", topic "other" is rejected now`},
 		"denied by the same ACL":           {after: deny},
 		"too few connections":              {after: limit, want: "a limit keeps devices out now"},
 		"at the limit before, too":         {before: limit, after: limit},
-		"rejected before, with another id": {after: func(d *status.Document, _ *status.Partition) { d.MQTT.Problems[0].Client = "rogue-2" }},
+		"rejected before, with another id": {after: func(d *api.Document, _ *api.Partition) { d.MQTT.Problems[0].Client = "rogue-2" }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began, now := time.Now(), test.before
-				g := &Gateway{Documents: func(context.Context) []*status.Document {
+				g := &Gateway{Documents: func(context.Context) []*api.Document {
 					d := busyGateway(int64(time.Since(began).Seconds()))
 					if now != nil {
 						now(d, &d.Streams[0].Partitions[0])
 					}
-					return []*status.Document{d}
+					return []*api.Document{d}
 				}}
 				h, forced := &HealthCheck{Before: g.Observe(t.Context())}, new(HealthCheck)
 				now, h.Before.ChangesACL = test.after, test.changesACL

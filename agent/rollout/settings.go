@@ -17,10 +17,10 @@ import (
 	"time"
 
 	"cistern/agent/admin/audit"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
-	status "cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
@@ -49,17 +49,17 @@ const (
 // Settings runs the documents in the table of settings on this gateway; see package settings.
 type Settings struct {
 	gateway   Gateway
-	folder    *settings.Folder
+	folder    *siteconfig.Folder
 	table     *table.Table
 	operators operator.PublicKeys // none: everybody with the site's key may change settings
 
-	began    time.Time                          // of the trial in this process; with the monotonic clock
-	settle   time.Duration                      // 0 if the trial needed no restart
-	checked  *settings.Document                 // the last document that passed check
-	altered  []string                           // streams whose settings the site may not have yet
-	accepted time.Time                          // when altered was set
-	altering atomic.Bool                        // altered has streams
-	outcomes atomic.Pointer[[]settings.Outcome] // see noteOutcomes
+	began    time.Time                            // of the trial in this process; with the monotonic clock
+	settle   time.Duration                        // 0 if the trial needed no restart
+	checked  *siteconfig.Document                 // the last document that passed check
+	altered  []string                             // streams whose settings the site may not have yet
+	accepted time.Time                            // when altered was set
+	altering atomic.Bool                          // altered has streams
+	outcomes atomic.Pointer[[]siteconfig.Outcome] // see noteOutcomes
 
 	proposing sync.Mutex // one order at a time
 
@@ -69,7 +69,7 @@ type Settings struct {
 }
 
 // OpenSettings opens the table of settings with open.
-func OpenSettings(g Gateway, folder *settings.Folder, open func(table.Config) *table.Table) *Settings {
+func OpenSettings(g Gateway, folder *siteconfig.Folder, open func(table.Config) *table.Table) *Settings {
 	s := &Settings{gateway: g, folder: folder, operators: g.Config.Site.OperatorKeys(), began: time.Now(), settle: settingsSettle}
 	s.table = open(table.Config{Name: "settings", Choose: s.choose})
 	return s
@@ -80,11 +80,11 @@ func (s *Settings) choose(key string, old, new []byte) table.Choice {
 	if key != keyConfirmed && key != keyProposed || bytes.Equal(old, new) {
 		return table.Replace
 	}
-	next, err := settings.Unpack(new)
+	next, err := siteconfig.Unpack(new)
 	if err != nil || s.verify(next) != nil {
 		return table.Keep
 	}
-	last, err := settings.Unpack(old)
+	last, err := siteconfig.Unpack(old)
 	if err != nil || s.verify(last) != nil || next.IsNewer(last) && (key == keyProposed || next.Continues(last)) {
 		return table.Replace
 	}
@@ -100,8 +100,8 @@ func (s *Settings) siteID() string {
 }
 
 // site returns the content of the table. ok is false while this gateway does not know its site yet.
-func (s *Settings) site() (site *settings.Site, ok bool) {
-	site = &settings.Site{Reports: map[string]settings.Report{}, Alive: []string{s.gateway.Config.Gateway.Name}}
+func (s *Settings) site() (site *siteconfig.Site, ok bool) {
+	site = &siteconfig.Site{Reports: map[string]siteconfig.Report{}, Alive: []string{s.gateway.Config.Gateway.Name}}
 	if s.gateway.Site != nil {
 		if site.ID = s.siteID(); site.ID == "" {
 			return site, false
@@ -127,7 +127,7 @@ func (s *Settings) site() (site *settings.Site, ok bool) {
 		_ = json.Unmarshal(value, &site.Cancelled)
 	}
 	for key, value := range s.table.Range(keyReport) {
-		var r settings.Report
+		var r siteconfig.Report
 		name := strings.TrimPrefix(key, keyReport)
 		if s.isMember(name) && json.Unmarshal(value, &r) == nil {
 			site.Reports[name] = r
@@ -146,12 +146,12 @@ func (s *Settings) isMember(name string) bool {
 }
 
 // document returns a document of the table. It is nil if the document is missing or invalid.
-func (s *Settings) document(key string) *settings.Document {
+func (s *Settings) document(key string) *siteconfig.Document {
 	value, ok := s.table.Get(key)
 	if !ok {
 		return nil
 	}
-	d, err := settings.Unpack(value)
+	d, err := siteconfig.Unpack(value)
 	if err != nil || s.verify(d) != nil || d.Confirmed != (key == keyConfirmed) {
 		return nil
 	}
@@ -159,7 +159,7 @@ func (s *Settings) document(key string) *settings.Document {
 }
 
 // verify returns an error if a document is not for this site, or not from one of its operators.
-func (s *Settings) verify(d *settings.Document) error {
+func (s *Settings) verify(d *siteconfig.Document) error {
 	if d.Site != s.siteID() {
 		return errors.New("these settings are for another site")
 	}
@@ -230,7 +230,7 @@ func (s *Settings) step(ctx context.Context) (isIdle bool, err error) {
 	state = s.folder.State()
 	isReported := s.report(ctx, site.ReportOf(&state, s.missing())) == nil
 	o := site.Outcome()
-	isJudged := o == nil || o.State != settings.OnTrial
+	isJudged := o == nil || o.State != siteconfig.OnTrial
 	return isReported && isJudged && state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0, nil
 }
 
@@ -248,7 +248,7 @@ func (s *Settings) missing() string {
 }
 
 // followTrial ends the trial of a document when it is confirmed, cancelled, or over.
-func (s *Settings) followTrial(site *settings.Site, state *settings.State) error {
+func (s *Settings) followTrial(site *siteconfig.Site, state *siteconfig.State) error {
 	trial, missing := state.Trial, s.missing()
 	switch {
 	case site.IsConfirmed(trial) && missing == "":
@@ -269,7 +269,7 @@ func (s *Settings) followTrial(site *settings.Site, state *settings.State) error
 }
 
 // refuse returns to the former settings.
-func (s *Settings) refuse(d *settings.Document, reason string) error {
+func (s *Settings) refuse(d *siteconfig.Document, reason string) error {
 	s.gateway.Logger.Warn("the site's new settings are taken back", "revision", d.Revision, "reason", reason)
 	needsRestart, err := s.folder.Refuse(d, reason)
 	if err != nil {
@@ -279,7 +279,7 @@ func (s *Settings) refuse(d *settings.Document, reason string) error {
 	return s.apply(needsRestart)
 }
 
-func (s *Settings) auditRollback(d *settings.Document) {
+func (s *Settings) auditRollback(d *siteconfig.Document) {
 	s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "gateway", Action: "config.rollback", Details: change{Revision: d.Revision}, Result: audit.OK})
 }
 
@@ -297,7 +297,7 @@ func (s *Settings) apply(needsRestart bool) error {
 }
 
 // prepare checks a document, and begins its trial when it is this gateway's turn.
-func (s *Settings) prepare(ctx context.Context, site *settings.Site, d *settings.Document) error {
+func (s *Settings) prepare(ctx context.Context, site *siteconfig.Site, d *siteconfig.Document) error {
 	if s.checked == nil || s.checked.Revision != d.Revision || s.checked.Site != d.Site || s.checked.Confirmed != d.Confirmed {
 		if err := s.check(d); err != nil {
 			s.gateway.Logger.Warn("this gateway can't use the site's new settings", "revision", d.Revision, "error", err)
@@ -309,7 +309,7 @@ func (s *Settings) prepare(ctx context.Context, site *settings.Site, d *settings
 	if !site.MayStart(s.gateway.Config.Gateway.Name, d) {
 		return nil
 	}
-	if err := s.report(ctx, settings.Report{Revision: d.Revision, Phase: settings.Starting}); err != nil {
+	if err := s.report(ctx, siteconfig.Report{Revision: d.Revision, Phase: siteconfig.Starting}); err != nil {
 		return err
 	}
 	needsRestart, err := s.folder.Begin(d)
@@ -322,7 +322,7 @@ func (s *Settings) prepare(ctx context.Context, site *settings.Site, d *settings
 }
 
 // report writes this gateway's report to the table, if it has changed.
-func (s *Settings) report(ctx context.Context, r settings.Report) error {
+func (s *Settings) report(ctx context.Context, r siteconfig.Report) error {
 	if !s.table.Exists() {
 		return nil // no operator has ever used the site's settings
 	}
@@ -376,7 +376,7 @@ func (s *Settings) IsChanging() bool {
 }
 
 // check returns an error if this gateway or its site can't use a document.
-func (s *Settings) check(d *settings.Document) error {
+func (s *Settings) check(d *siteconfig.Document) error {
 	next, err := s.folder.Validate(d)
 	if err != nil {
 		return err
@@ -434,13 +434,13 @@ func missingKeys(keys map[string]any, was, next metadata.StreamConfig) string {
 }
 
 // Describe returns the settings for the status; nil: no settings. s may be nil.
-func (s *Settings) Describe() *status.SettingsState {
+func (s *Settings) Describe() *api.SettingsState {
 	if s == nil {
 		return nil
 	}
 	state := s.folder.State()
 	d := state.InEffect()
-	out := &status.SettingsState{Trial: state.Trial != nil, Refused: state.Refused, Ignored: s.folder.Ignored()}
+	out := &api.SettingsState{Trial: state.Trial != nil, Refused: state.Refused, Ignored: s.folder.Ignored()}
 	if outcomes := s.outcomes.Load(); outcomes != nil {
 		out.Changes = *outcomes
 	}
@@ -456,20 +456,20 @@ func (s *Settings) Describe() *status.SettingsState {
 }
 
 // HandleOrders lets a server carry out the orders for settings.
-func (s *Settings) HandleOrders(server *status.Server) {
+func (s *Settings) HandleOrders(server *api.Server) {
 	server.Layers = s.folder.Layers
-	status.GetSettings.Handle(server, s.get)
-	status.ValidateSettings.Handle(server, s.validate)
-	status.ProposeSettings.Handle(server, func(ctx context.Context, p status.Proposal) error { return s.propose(ctx, &p.Document, p.Force) })
-	status.CheckRollout.Handle(server, s.checkRollout)
-	status.ConfirmSettings.Handle(server, func(ctx context.Context, d settings.Document) error { return s.confirm(ctx, &d) })
-	status.CancelSettings.Handle(server, s.cancel)
+	api.GetSettings.Handle(server, s.get)
+	api.ValidateSettings.Handle(server, s.validate)
+	api.ProposeSettings.Handle(server, func(ctx context.Context, p api.Proposal) error { return s.propose(ctx, &p.Document, p.Force) })
+	api.CheckRollout.Handle(server, s.checkRollout)
+	api.ConfirmSettings.Handle(server, func(ctx context.Context, d siteconfig.Document) error { return s.confirm(ctx, &d) })
+	api.CancelSettings.Handle(server, s.cancel)
 }
 
 var errNotInTouch = errors.New("this gateway is not in touch with its site yet")
 
 // get carries out status.GetSettings.
-func (s *Settings) get(context.Context) (*settings.Site, error) {
+func (s *Settings) get(context.Context) (*siteconfig.Site, error) {
 	site, ok := s.site()
 	if !ok {
 		return nil, errNotInTouch
@@ -484,7 +484,7 @@ func (s *Settings) get(context.Context) (*settings.Site, error) {
 }
 
 // validate carries out status.ValidateSettings.
-func (s *Settings) validate(_ context.Context, d settings.Document) (config.Errors, error) {
+func (s *Settings) validate(_ context.Context, d siteconfig.Document) (config.Errors, error) {
 	s.complete(&d)
 	err := d.Validate()
 	if err == nil {
@@ -500,19 +500,19 @@ func (s *Settings) validate(_ context.Context, d settings.Document) (config.Erro
 }
 
 // complete adds the contents of files that a request has left out.
-func (s *Settings) complete(d *settings.Document) {
+func (s *Settings) complete(d *siteconfig.Document) {
 	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.folder.State().Current)
 }
 
 // propose carries out status.ProposeSettings.
-func (s *Settings) propose(ctx context.Context, d *settings.Document, force bool) error {
+func (s *Settings) propose(ctx context.Context, d *siteconfig.Document, force bool) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	site, err := s.get(ctx)
 	if err != nil {
 		return err
 	}
-	audit.SetDetails(ctx, change{d.Revision, settings.ChangedOptions(cmp.Or(site.Confirmed, site.Inherited), d), force})
+	audit.SetDetails(ctx, change{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Confirmed, site.Inherited), d), force})
 	if next := site.NextRevision(); d.Revision != next {
 		return fmt.Errorf("%w: the next revision is %d, not %d", errOtherSettings, next, d.Revision)
 	}
@@ -526,7 +526,7 @@ func (s *Settings) propose(ctx context.Context, d *settings.Document, force bool
 	if err := s.check(d); err != nil {
 		return err
 	}
-	var before status.Flow
+	var before api.Flow
 	if !force {
 		if before, err = s.observe(ctx, site, d); err != nil {
 			return err
@@ -539,15 +539,15 @@ func (s *Settings) propose(ctx context.Context, d *settings.Document, force bool
 }
 
 // isOnTrial reports whether a gateway runs a document that is not confirmed. The report of a gateway that is off may be old.
-func (s *Settings) isOnTrial(site *settings.Site, d *settings.Document) bool {
+func (s *Settings) isOnTrial(site *siteconfig.Site, d *siteconfig.Document) bool {
 	return slices.ContainsFunc(site.Alive, func(name string) bool {
 		r := site.Reports[name]
-		return r.Revision == d.Revision && (r.Phase == settings.Running || r.Phase == settings.Starting)
+		return r.Revision == d.Revision && (r.Phase == siteconfig.Running || r.Phase == siteconfig.Starting)
 	})
 }
 
 // accept completes a document, and returns an error unless it is whole and signed.
-func (s *Settings) accept(d *settings.Document) error {
+func (s *Settings) accept(d *siteconfig.Document) error {
 	s.complete(d)
 	err := errors.Join(d.Validate(), s.verify(d))
 	if errors.Is(err, operator.ErrSignature) {
@@ -557,7 +557,7 @@ func (s *Settings) accept(d *settings.Document) error {
 }
 
 // put writes a document to the table.
-func (s *Settings) put(ctx context.Context, key string, d *settings.Document) error {
+func (s *Settings) put(ctx context.Context, key string, d *siteconfig.Document) error {
 	if err := s.accept(d); err != nil {
 		return err
 	}
@@ -589,7 +589,7 @@ func (s *Settings) putOrder(ctx context.Context, key string, value []byte) error
 var errOtherSettings = errors.New("another operator has changed the settings meanwhile")
 
 // confirm carries out status.ConfirmSettings.
-func (s *Settings) confirm(ctx context.Context, d *settings.Document) error {
+func (s *Settings) confirm(ctx context.Context, d *siteconfig.Document) error {
 	if site, ok := s.site(); ok && site.Pending() != nil && site.Pending().HasSameSettings(d) {
 		if obstacle := s.obstacle(ctx, site, site.Pending()); obstacle != "" {
 			return fmt.Errorf("revision %d can't be confirmed: %s", d.Revision, obstacle)
@@ -599,7 +599,7 @@ func (s *Settings) confirm(ctx context.Context, d *settings.Document) error {
 }
 
 // commit makes the proposed document the confirmed one.
-func (s *Settings) commit(ctx context.Context, d *settings.Document) error {
+func (s *Settings) commit(ctx context.Context, d *siteconfig.Document) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	site, err := s.get(ctx)
@@ -620,7 +620,7 @@ func (s *Settings) commit(ctx context.Context, d *settings.Document) error {
 }
 
 // cancel carries out status.CancelSettings.
-func (s *Settings) cancel(ctx context.Context, c settings.Cancellation) error {
+func (s *Settings) cancel(ctx context.Context, c siteconfig.Cancellation) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	site, err := s.get(ctx)

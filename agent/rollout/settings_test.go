@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -33,20 +33,20 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	}
 	c := config.Default()
 	c.Gateway.Name, c.Site.Operators = "g", []string{key.Public().String()}
-	folder, err := settings.Open(t.TempDir(), func(config.Config) error { return errors.New("this test only reads the table") })
+	folder, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return errors.New("this test only reads the table") })
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := OpenSettings(Gateway{Config: &c, Site: siteOfOne{}}, folder, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
 
-	document := func(revision int64, confirmed bool, text string, signed bool) *settings.Document {
-		d := &settings.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
+	document := func(revision int64, confirmed bool, text string, signed bool) *siteconfig.Document {
+		d := &siteconfig.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
 		if signed {
 			d.Sign(key)
 		}
 		return d
 	}
-	put := func(name string, d *settings.Document) {
+	put := func(name string, d *siteconfig.Document) {
 		t.Helper()
 		value, err := d.Pack()
 		if err != nil {
@@ -121,7 +121,7 @@ func TestMissingKeys(t *testing.T) {
 		{"retention = '1h'", was, "stream.history.partitions=6 stream.history.min_insync=2"},
 		{"partitions = 6\nretention = '720h0m0s'\nmin_insync = 2", was, ""},
 	} {
-		d := &settings.Document{Text: "[[stream]]\nname = 'history'\n" + test.keys}
+		d := &siteconfig.Document{Text: "[[stream]]\nname = 'history'\n" + test.keys}
 		if got := missingKeys(d.Streams()["history"], test.was, usual); got != test.want {
 			t.Errorf("%s: got %q, want %q", test.keys, got, test.want)
 		}

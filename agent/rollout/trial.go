@@ -11,24 +11,24 @@ import (
 	"time"
 
 	"cistern/agent/admin/audit"
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 
 // Gateway is a gateway, as far as a trial concerns it.
 type Gateway struct {
 	Config      *config.Config
-	Health      *status.Health
+	Health      *api.Health
 	Site        Site                                    // nil for a gateway on its own
 	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
 	IsListening func() bool                             // for devices
 	Logger      *slog.Logger
 
 	Now          func() (now time.Time, isKnown bool)
-	Documents    func(context.Context) []*status.Document // the status of this gateway, and of the others that answer in time
-	RecentTopics func(context.Context) map[string]string  // see tail.Source.RecentTopics
-	Audit        func(audit.Record)                       // adds a record to the audit log
+	Documents    func(context.Context) []*api.Document   // the status of this gateway, and of the others that answer in time
+	RecentTopics func(context.Context) map[string]string // see tail.Source.RecentTopics
+	Audit        func(audit.Record)                      // adds a record to the audit log
 }
 
 // Site is the site of a gateway. site.Site implements it, and has the documentation.
@@ -49,12 +49,12 @@ type state struct {
 	site        *metadata.Image
 	node        metadata.NodeID
 	incarnation uint64 // from the site; 0 before the gateway is registered
-	active      []status.ActiveWarning
+	active      []api.ActiveWarning
 	mayBeBehind bool // replicas need not be in sync
 }
 
 // trialWarnings are the warnings that fail a trial. A full card does not, since the update may fix that.
-var trialWarnings = []status.Code{status.StoreLatched}
+var trialWarnings = []api.Code{api.StoreLatched}
 
 func (g *Gateway) state() *state {
 	t := &state{isListening: g.IsListening(), active: g.Health.Active()}

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 
@@ -51,10 +51,10 @@ func TestMissingOnTrial(t *testing.T) {
 		}, ""},
 		"another gateway is behind": {func(t *state) { partition(t, 1).ISR = []metadata.NodeID{1, 2} }, ""},
 		"flash failed": {func(t *state) {
-			t.active = []status.ActiveWarning{{Warning: status.Warning{Code: status.StoreLatched}}}
+			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.StoreLatched}}}
 		}, "STORE_LATCHED"},
 		"flash full": {func(t *state) {
-			t.active = []status.ActiveWarning{{Warning: status.Warning{Code: status.DiskFullRefusing}}}
+			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.DiskFullRefusing}}}
 		}, ""},
 	} {
 		tr := goodTrial()

@@ -10,14 +10,14 @@ import (
 	"sync"
 	"time"
 
-	update "cistern/agent/rollout/upgrade"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/atomicfile"
 )
 
 // Updates carries out the orders for updates.
 type Updates struct {
-	update.System
+	upgrade.System
 	gateway Gateway
 	atStart string // ID of the last attempt when this process started
 
@@ -27,7 +27,7 @@ type Updates struct {
 
 // NewUpdates returns nil unless this process is the service of the Debian package.
 func NewUpdates(g Gateway) *Updates {
-	system := update.System(os.Getenv(update.RootEnv))
+	system := upgrade.System(os.Getenv(upgrade.RootEnv))
 	if system == "" {
 		return nil
 	}
@@ -35,11 +35,11 @@ func NewUpdates(g Gateway) *Updates {
 }
 
 // HandleOrders lets a server carry out the orders for updates.
-func (u *Updates) HandleOrders(server *status.Server) {
+func (u *Updates) HandleOrders(server *api.Server) {
 	server.ReceiveUpdate = u.Receive
-	status.GetUpdateState.Handle(server, u.State)
-	status.GetFlow.Handle(server, func(ctx context.Context) (*status.Flow, error) { return new(u.gateway.Observe(ctx)), nil })
-	status.InstallUpdate.Handle(server, u.install)
+	api.GetUpdateState.Handle(server, u.State)
+	api.GetFlow.Handle(server, func(ctx context.Context) (*api.Flow, error) { return new(u.gateway.Observe(ctx)), nil })
+	api.InstallUpdate.Handle(server, u.install)
 }
 
 // baselineFile is in the data directory, and has an upgradeBaseline. The new version reads it.
@@ -47,8 +47,8 @@ const baselineFile = "upgrade-baseline.json"
 
 // upgradeBaseline is what flowed before the upgrade to a version.
 type upgradeBaseline struct {
-	Version string      `json:"version"`
-	Flow    status.Flow `json:"flow"`
+	Version string   `json:"version"`
+	Flow    api.Flow `json:"flow"`
 }
 
 func (u *Updates) baselinePath() string {
@@ -56,7 +56,7 @@ func (u *Updates) baselinePath() string {
 }
 
 // install carries out status.InstallUpdate.
-func (u *Updates) install(ctx context.Context, o status.InstallOrder) error {
+func (u *Updates) install(ctx context.Context, o api.InstallOrder) error {
 	if o.Before == nil {
 		o.Before = new(u.gateway.Observe(ctx))
 	}
@@ -82,12 +82,12 @@ func (u *Updates) missingFlow(ctx context.Context, version string) string {
 }
 
 // State carries out status.GetUpdateState.
-func (u *Updates) State(ctx context.Context) (*status.UpdateState, error) {
+func (u *Updates) State(ctx context.Context) (*api.UpdateState, error) {
 	last := u.Last() // first: the installer writes a result after it has changed the package
 	installed, err := u.Installed(ctx)
-	s := &status.UpdateState{Package: installed, Gateway: u.gateway.Config.Gateway.Name, Last: last, Missing: u.gateway.state().missing()}
+	s := &api.UpdateState{Package: installed, Gateway: u.gateway.Config.Gateway.Name, Last: last, Missing: u.gateway.state().missing()}
 	switch {
-	case last.Result != update.Trying:
+	case last.Result != upgrade.Trying:
 	case last.ID != u.atStart:
 		s.Missing = []string{"the new version has not started yet"}
 	case len(s.Missing) == 0:

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"cistern/gossip/base/retry"
-	solo "cistern/gossip/controller/standalone"
+	"cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
@@ -20,7 +20,7 @@ func (s *Site) openAlone() error {
 	if err := s.cfg.PrepareAlone(); err != nil {
 		return err
 	}
-	s.Quorum = solo.New(solo.Config{
+	s.Quorum = standalone.New(standalone.Config{
 		Site: fmt.Sprintf("%x", s.store.ID()), Name: s.name,
 		Streams:   slices.DeleteFunc(s.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsOfGateway(c.Name) }),
 		Epoch:     func(p metadata.PartitionID) int32 { return s.store.Log(p).Epoch() },
@@ -29,7 +29,7 @@ func (s *Site) openAlone() error {
 	})
 	s.lastStop, s.removal = s.Quorum.Image(), &removal{}
 	s.openReplicas(replica.Config{IsAlone: true}, forward.Config{IsAlone: true})
-	_ = s.Replicas.Registered(solo.Node, solo.Incarnation) // can't fail: it has no metadata yet
+	_ = s.Replicas.Registered(standalone.Node, standalone.Incarnation) // can't fail: it has no metadata yet
 	s.applyToReplicas(s.Quorum.Image())
 	return nil
 }

@@ -6,41 +6,41 @@ import (
 	"slices"
 	"strings"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
 
 // Elect carries out status.Elect.
-func (s *Site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnswer, error) {
+func (s *Site) Elect(ctx context.Context, o api.ElectOrder) (api.ElectAnswer, error) {
 	id := metadata.PartitionID{Stream: o.Stream, Partition: o.Partition}
 	image := s.Quorum.Image()
 	p := image.Partition(id)
 	if p == nil {
-		return status.ElectAnswer{}, fmt.Errorf("%s: %w", id, metadata.ErrUnknownPartition)
+		return api.ElectAnswer{}, fmt.Errorf("%s: %w", id, metadata.ErrUnknownPartition)
 	}
 	to := metadata.NoNode
 	if o.To != "" {
 		m, err := s.member(o.To)
 		if err != nil {
-			return status.ElectAnswer{}, err
+			return api.ElectAnswer{}, err
 		}
 		if m.Evacuated && !o.Unclean {
-			return status.ElectAnswer{}, fmt.Errorf("%s is evacuated; `cistern site evacuate %s --undo` lets it lead again", m.Name, m.Name)
+			return api.ElectAnswer{}, fmt.Errorf("%s is evacuated; `cistern site evacuate %s --undo` lets it lead again", m.Name, m.Name)
 		}
 		to = m.ID
 	}
 	change, hasEligible := controller.ElectEligible(image, id) // the controller may not have proposed it yet
 	switch {
 	case hasEligible && to != metadata.NoNode && to != change.Resume.Node:
-		return status.ElectAnswer{}, fmt.Errorf("%s has every acknowledged record of %s, and is about to lead it", image.NameOf(change.Resume.Node), id)
+		return api.ElectAnswer{}, fmt.Errorf("%s has every acknowledged record of %s, and is about to lead it", image.NameOf(change.Resume.Node), id)
 	case hasEligible:
 	case o.Unclean && len(unfenced(p.ISR, image)) == 0:
 		return s.electUnclean(ctx, id, image, to, o.Try)
 	default:
 		change.Elect = &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: o.Unclean}
 	}
-	response := status.ElectAnswer{Leader: o.To}
+	response := api.ElectAnswer{Leader: o.To}
 	if o.Try {
 		if after, r := controller.Apply(image, image.Index+1, change); r.Err() == nil { // Apply does not modify image
 			response.Leader = after.NameOf(after.Partition(id).Leader)
@@ -56,7 +56,7 @@ func (s *Site) Elect(ctx context.Context, o status.ElectOrder) (status.ElectAnsw
 
 // electUnclean elects a leader that may lack acknowledged records. If to is NoNode, that is the most complete replica, or this
 // gateway if no replica is left. With dryRun it only returns what would happen.
-func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image *metadata.Image, to metadata.NodeID, dryRun bool) (response status.ElectAnswer, err error) {
+func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image *metadata.Image, to metadata.NodeID, dryRun bool) (response api.ElectAnswer, err error) {
 	p := image.Partition(id)
 	candidates := unfenced(p.Replicas, image)
 	ends := map[metadata.NodeID]metadata.LogEnd{}

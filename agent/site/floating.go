@@ -9,7 +9,7 @@ import (
 	"cistern/agent/config"
 	"cistern/gossip"
 	"cistern/gossip/metadata"
-	floating "cistern/gossip/vip"
+	"cistern/gossip/vip"
 )
 
 var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: write address = ":1883" in [[mqtt.listener]]`)
@@ -22,7 +22,7 @@ func FloatingWarnings(c *config.Config) (warnings []string) {
 	}
 	err := errNoListener
 	if c.ListensOnAll() {
-		err = floating.CheckInterface(prefix)
+		err = vip.CheckInterface(prefix)
 	}
 	if err != nil {
 		warnings = append(warnings, fmt.Sprintf("this gateway can't hold the site's address %s: %v", prefix.Addr(), err))
@@ -72,7 +72,7 @@ func (s *Site) RaftLeader() string {
 }
 
 // Fitness implements floating.Site.
-func (s *Site) Fitness() (floating.Fitness, string) {
+func (s *Site) Fitness() (vip.Fitness, string) {
 	f := fitnessFacts{name: s.name, image: s.Quorum.Image(), raftLeader: s.RaftLeader(), present: s.presentMembers(),
 		diskFails: s.store.WritesFail() || s.raft.IsStuck(), pendingFlush: max(s.store.PendingFlush(), s.raft.PendingFlush()),
 		diskFull: s.store.IsFull() || s.cfg.RejectsForSpace(), listenerFault: s.cfg.ListenerFault()}
@@ -99,27 +99,27 @@ type fitnessFacts struct {
 	listenerFault       string
 }
 
-func (f *fitnessFacts) fitness() (floating.Fitness, string) {
+func (f *fitnessFacts) fitness() (vip.Fitness, string) {
 	unreached := f.unreachedLeader()
 	switch m, isMember := f.image.Member(f.name); {
 	case !isMember || m.Fenced:
-		return floating.Unfit, "this gateway is not registered with the site"
+		return vip.Unfit, "this gateway is not registered with the site"
 	case f.diskFails:
-		return floating.Unfit, "this gateway's disk fails"
+		return vip.Unfit, "this gateway's disk fails"
 	case f.pendingFlush >= hangingFlush:
-		return floating.Unfit, "this gateway's disk hangs"
+		return vip.Unfit, "this gateway's disk hangs"
 	case f.raftLeader == "": // so it won't learn of new partition leaders
-		return floating.Isolated, "this gateway is out of touch with the quorum"
+		return vip.Isolated, "this gateway is out of touch with the quorum"
 	case unreached != "" && slices.ContainsFunc(f.present, f.isSelfCutOff):
-		return floating.Isolated, "this gateway can't connect to most others"
+		return vip.Isolated, "this gateway can't connect to most others"
 	case f.diskFull && slices.ContainsFunc(f.present, f.isOtherWithRoom):
-		return floating.Impaired, "this gateway's disk is full"
+		return vip.Impaired, "this gateway's disk is full"
 	case f.listenerFault != "":
-		return floating.Impaired, f.listenerFault
+		return vip.Impaired, f.listenerFault
 	case unreached != "":
-		return floating.Impaired, "this gateway can't connect to " + unreached
+		return vip.Impaired, "this gateway can't connect to " + unreached
 	}
-	return floating.Fit, ""
+	return vip.Fit, ""
 }
 
 // isSelfCutOff reports whether m is this gateway, and can't connect to a majority of the site.
@@ -159,7 +159,7 @@ func (f *fitnessFacts) unreachedLeader() string {
 }
 
 // floatingStatus returns the state of the floating address, or nil if this gateway knows of none.
-func (s *Site) floatingStatus() *floating.Status {
+func (s *Site) floatingStatus() *vip.Status {
 	status, prefix := s.Floating.Status(), s.config.Site.Floating()
 	if !prefix.IsValid() {
 		return status
@@ -168,7 +168,7 @@ func (s *Site) floatingStatus() *floating.Status {
 		status.Unusable = errNoListener.Error()
 	} else if status.Address != prefix.Addr().String() {
 		status.Unusable = fmt.Sprintf("%s holds %s, and this gateway has %s: use the same address in [site] on all", status.Holder, status.Address, prefix.Addr())
-	} else if err := floating.Check(prefix); err != nil {
+	} else if err := vip.Check(prefix); err != nil {
 		status.Unusable = err.Error()
 	}
 	return status

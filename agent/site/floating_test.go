@@ -8,34 +8,34 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/gossip"
 	"cistern/gossip/metadata"
-	floating "cistern/gossip/vip"
+	"cistern/gossip/vip"
 )
 
 // The facts are those of g1. g2 leads the only partition.
 func TestFitness(t *testing.T) {
 	for name, test := range map[string]struct {
 		change func(*fitnessFacts)
-		want   floating.Fitness
+		want   vip.Fitness
 	}{
-		"no fault":        {func(*fitnessFacts) {}, floating.Fit},
-		"fenced":          {func(f *fitnessFacts) { f.image.Members[1] = metadata.Member{ID: 1, Name: "g1", Fenced: true} }, floating.Unfit},
-		"disk fails":      {func(f *fitnessFacts) { f.diskFails = true }, floating.Unfit},
-		"disk hangs":      {func(f *fitnessFacts) { f.pendingFlush = 5 * time.Second }, floating.Unfit},
-		"disk pauses":     {func(f *fitnessFacts) { f.pendingFlush = 3 * time.Second }, floating.Fit},
-		"no raft leader":  {func(f *fitnessFacts) { f.raftLeader = "" }, floating.Isolated},
-		"bad certificate": {func(f *fitnessFacts) { f.listenerFault = "no certificate" }, floating.Impaired},
-		"disk is full":    {func(f *fitnessFacts) { f.diskFull = true }, floating.Impaired},
+		"no fault":        {func(*fitnessFacts) {}, vip.Fit},
+		"fenced":          {func(f *fitnessFacts) { f.image.Members[1] = metadata.Member{ID: 1, Name: "g1", Fenced: true} }, vip.Unfit},
+		"disk fails":      {func(f *fitnessFacts) { f.diskFails = true }, vip.Unfit},
+		"disk hangs":      {func(f *fitnessFacts) { f.pendingFlush = 5 * time.Second }, vip.Unfit},
+		"disk pauses":     {func(f *fitnessFacts) { f.pendingFlush = 3 * time.Second }, vip.Fit},
+		"no raft leader":  {func(f *fitnessFacts) { f.raftLeader = "" }, vip.Isolated},
+		"bad certificate": {func(f *fitnessFacts) { f.listenerFault = "no certificate" }, vip.Impaired},
+		"disk is full":    {func(f *fitnessFacts) { f.diskFull = true }, vip.Impaired},
 		"all disks are nearly full": {func(f *fitnessFacts) {
 			f.diskFull, f.present[1].Meta.FullLanes, f.present[2].Meta.DiskLow = true, 1, true
-		}, floating.Fit},
-		"partition without a leader":                {func(f *fitnessFacts) { f.image.Streams["s"].Partitions[0].Leader = metadata.NoNode }, floating.Fit},
-		"can't reach anybody":                       {func(f *fitnessFacts) { f.present[0].Meta.Unreached = "g2,g3" }, floating.Isolated},
-		"can't reach the leader":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreached = "g2" }, floating.Impaired},
-		"can't reach a follower":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreached = "g3" }, floating.Fit},
-		"g3 can't reach the leader, not probed yet": {func(f *fitnessFacts) { f.present[2].Meta.Unreached = "g2" }, floating.Impaired},
+		}, vip.Fit},
+		"partition without a leader":                {func(f *fitnessFacts) { f.image.Streams["s"].Partitions[0].Leader = metadata.NoNode }, vip.Fit},
+		"can't reach anybody":                       {func(f *fitnessFacts) { f.present[0].Meta.Unreached = "g2,g3" }, vip.Isolated},
+		"can't reach the leader":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreached = "g2" }, vip.Impaired},
+		"can't reach a follower":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreached = "g3" }, vip.Fit},
+		"g3 can't reach the leader, not probed yet": {func(f *fitnessFacts) { f.present[2].Meta.Unreached = "g2" }, vip.Impaired},
 		"only g3 can't reach the leader": {func(f *fitnessFacts) {
 			f.present[2].Meta.Unreached, f.reached = "g2", []string{"g2"}
-		}, floating.Fit},
+		}, vip.Fit},
 	} {
 		f := fitnessFacts{name: "g1", image: metadata.NewImage(), raftLeader: "g2"}
 		for i, name := range []string{"g1", "g2", "g3"} {
@@ -44,7 +44,7 @@ func TestFitness(t *testing.T) {
 		}
 		f.image.Streams["s"] = &metadata.StreamState{Partitions: []metadata.PartitionState{{Leader: 2}}}
 		test.change(&f)
-		if got, fault := f.fitness(); got != test.want || (fault == "") != (got == floating.Fit) {
+		if got, fault := f.fitness(); got != test.want || (fault == "") != (got == vip.Fit) {
 			t.Errorf("%s: got fitness %d with the fault %q, want %d", name, got, fault, test.want)
 		}
 	}

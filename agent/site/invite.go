@@ -7,18 +7,18 @@ import (
 	"os"
 	"path/filepath"
 
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site/invite"
-	status "cistern/agent/api"
 )
 
 // invite carries out status.Invite.
-func (s *Site) invite(_ context.Context, o status.Invitation) (status.Invitation, error) {
+func (s *Site) invite(_ context.Context, o api.Invitation) (api.Invitation, error) {
 	if s.removal.isRemoved() {
-		return status.Invitation{}, errors.New("this gateway was removed from the site: ask another one")
+		return api.Invitation{}, errors.New("this gateway was removed from the site: ask another one")
 	}
 	code, err := s.invitations.Open(o.Valid)
-	return status.Invitation{Code: code.Text()}, err
+	return api.Invitation{Code: code.Text()}, err
 }
 
 // offer implements invite.Host.Offer.
@@ -34,7 +34,7 @@ func (s *Site) offer() (o *invite.Offer, err error) {
 	if o.Config, o.Files, err = c.Shared(); err != nil {
 		return nil, err
 	}
-	o.UnverifiedUpdateKeys, err = os.ReadFile(filepath.Join(c.Folder(), update.PublicFile))
+	o.UnverifiedUpdateKeys, err = os.ReadFile(filepath.Join(c.Folder(), upgrade.PublicFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/segstore/forward"
 )
 
@@ -25,7 +25,7 @@ func (s *Site) reportLinks(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil {
 		s.Forward.SetRoundTrip(s.longestRoundTrip())
 		doubtful := s.doubtfulMembers()
-		links := make([]port.Link, len(doubtful))
+		links := make([]transport.Link, len(doubtful))
 		var probes sync.WaitGroup
 		for i, m := range doubtful {
 			probes.Go(func() { links[i] = s.Port.Probe(ctx, m.Meta.Address, quorum.ProtocolQuorum, linkTimeout+2*m.RoundTrip) })

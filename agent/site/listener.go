@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"cistern/gossip/base/retry"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // peerListener accepts connections from followers, and calls onClose when a follower closes one. Without onClose, a
@@ -21,7 +21,7 @@ func (l peerListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &peerConn{Conn: c, onClose: sync.OnceFunc(func() { l.onClose(port.PeerName(c)) })}, nil
+	return &peerConn{Conn: c, onClose: sync.OnceFunc(func() { l.onClose(transport.PeerName(c)) })}, nil
 }
 
 type peerConn struct {

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"cistern/gossip/base/await"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -18,8 +18,8 @@ func TestPeerListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	open := func(name string) *port.Port {
-		p, err := port.Listen("127.0.0.1:0", key, name)
+	open := func(name string) *transport.Port {
+		p, err := transport.Listen("127.0.0.1:0", key, name)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -54,8 +54,8 @@ func TestPeerListener(t *testing.T) {
 	}
 	theirs, ours = connect()
 	defer ours.Close()
-	if port.PeerName(ours) != "b" {
-		t.Errorf("peer name: got %q, want b", port.PeerName(ours))
+	if transport.PeerName(ours) != "b" {
+		t.Errorf("peer name: got %q, want b", transport.PeerName(ours))
 	}
 	theirs.Close()
 	for range 2 {

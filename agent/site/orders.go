@@ -6,21 +6,21 @@ import (
 	"path/filepath"
 	"slices"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
 
 // HandleOrders lets a server carry out the orders to the site, and serve the site port.
-func (s *Site) HandleOrders(server *status.Server) {
+func (s *Site) HandleOrders(server *api.Server) {
 	operators := &operator.Authenticator{Keys: s.config.Site.OperatorKeys(), File: filepath.Join(s.config.Gateway.Data, "operator")}
-	server.Remote, server.AdmitOperator = s.Port.Listener(status.Protocol), operators.Admit
+	server.Remote, server.AdmitOperator = s.Port.Listener(api.Protocol), operators.Admit
 	server.Identify = operators.Identify
-	status.Evacuate.Handle(server, s.Evacuate)
-	status.RemoveMember.Handle(server, s.RemoveMember)
-	status.Elect.Handle(server, s.Elect)
-	status.Invite.Handle(server, s.invite)
+	api.Evacuate.Handle(server, s.Evacuate)
+	api.RemoveMember.Handle(server, s.RemoveMember)
+	api.Elect.Handle(server, s.Elect)
+	api.Invite.Handle(server, s.invite)
 }
 
 func (s *Site) member(name string) (metadata.Member, error) {
@@ -32,7 +32,7 @@ func (s *Site) member(name string) (metadata.Member, error) {
 }
 
 // Evacuate carries out status.Evacuate.
-func (s *Site) Evacuate(ctx context.Context, o status.MemberOrder) error {
+func (s *Site) Evacuate(ctx context.Context, o api.MemberOrder) error {
 	m, err := s.member(o.Name)
 	if err != nil {
 		return err
@@ -42,7 +42,7 @@ func (s *Site) Evacuate(ctx context.Context, o status.MemberOrder) error {
 }
 
 // RemoveMember carries out status.RemoveMember.
-func (s *Site) RemoveMember(ctx context.Context, o status.MemberOrder) error {
+func (s *Site) RemoveMember(ctx context.Context, o api.MemberOrder) error {
 	m, err := s.member(o.Name)
 	if err != nil {
 		return err

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
 	"cistern/gossip/controller"
@@ -28,7 +28,7 @@ type Partitions struct {
 }
 
 // Describe adds replicas, parked records and the site's losses to a status that has its streams and the site's members.
-func (s *Partitions) Describe(d *status.Document, image *metadata.Image, parked []forward.PartitionStatus) {
+func (s *Partitions) Describe(d *api.Document, image *metadata.Image, parked []forward.PartitionStatus) {
 	s.describeParked(d, parked, image)
 	s.describePartitions(d, image)
 	for i := range d.Site.Members {
@@ -40,14 +40,14 @@ func (s *Partitions) Describe(d *status.Document, image *metadata.Image, parked 
 }
 
 // describeParked adds the records that are parked here.
-func (s *Partitions) describeParked(d *status.Document, parked []forward.PartitionStatus, image *metadata.Image) {
+func (s *Partitions) describeParked(d *api.Document, parked []forward.PartitionStatus, image *metadata.Image) {
 	for i := range d.Streams {
-		sum := &status.Parked{OldestSeconds: -1}
+		sum := &api.Parked{OldestSeconds: -1}
 		for _, p := range parked {
 			if p.Partition.Stream != d.Streams[i].Name {
 				continue
 			}
-			one := status.Parked{Records: p.Parked, Bytes: s.parkedBytes(&p), Held: p.Held, OldestSeconds: -1, Reason: whyParked(&p, image, d.Site)}
+			one := api.Parked{Records: p.Parked, Bytes: s.parkedBytes(&p), Held: p.Held, OldestSeconds: -1, Reason: whyParked(&p, image, d.Site)}
 			if p.Parked+p.Held > 0 {
 				one.OldestSeconds = time.Since(p.Since).Seconds()
 			}
@@ -68,7 +68,7 @@ func (s *Partitions) parkedBytes(p *forward.PartitionStatus) int64 {
 
 // whyParked returns the reason why records of a partition are parked: the gateways that are not in touch, or the leader's
 // error.
-func whyParked(p *forward.PartitionStatus, image *metadata.Image, site *status.Site) string {
+func whyParked(p *forward.PartitionStatus, image *metadata.Image, site *api.Site) string {
 	state := image.Partition(p.Partition)
 	if state == nil || state.Leader == metadata.NoNode {
 		return fmt.Sprintf("%s has no leader", p.Partition)
@@ -76,7 +76,7 @@ func whyParked(p *forward.PartitionStatus, image *metadata.Image, site *status.S
 	leader := image.NameOf(state.Leader)
 	away := slices.DeleteFunc(image.NamesOf(state.ISR), func(name string) bool {
 		m := site.Member(name)
-		return m != nil && m.State == status.MemberAlive
+		return m != nil && m.State == api.MemberAlive
 	})
 	switch {
 	case slices.Contains(away, leader):
@@ -96,7 +96,7 @@ func whyParked(p *forward.PartitionStatus, image *metadata.Image, site *status.S
 }
 
 // describePartitions adds the replicas of each partition.
-func (s *Partitions) describePartitions(d *status.Document, image *metadata.Image) {
+func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) {
 	views := map[metadata.PartitionID]replica.View{}
 	for _, v := range s.Replicas.Views() {
 		views[v.Partition] = v
@@ -133,9 +133,9 @@ func (s *Partitions) describePartitions(d *status.Document, image *metadata.Imag
 }
 
 // asideReplication describes a partition that was set aside: this gateway has the only replica.
-func (s *Partitions) asideReplication() status.Replication {
+func (s *Partitions) asideReplication() api.Replication {
 	name := s.Gateway
-	r := status.Replication{Role: status.RoleLeader, Leader: name, Replicas: []string{name}, ISR: []string{name}, MinInsync: 1}
+	r := api.Replication{Role: api.RoleLeader, Leader: name, Replicas: []string{name}, ISR: []string{name}, MinInsync: 1}
 	if s.HasUplink {
 		r.Drainer = name
 	}
@@ -143,8 +143,8 @@ func (s *Partitions) asideReplication() status.Replication {
 }
 
 // replication returns the site's metadata of a partition.
-func replication(p *metadata.PartitionState, image *metadata.Image) status.Replication {
-	r := status.Replication{LeaderEpoch: p.LeaderEpoch, Replicas: image.NamesOf(p.Replicas), ISR: image.NamesOf(p.ISR),
+func replication(p *metadata.PartitionState, image *metadata.Image) api.Replication {
+	r := api.Replication{LeaderEpoch: p.LeaderEpoch, Replicas: image.NamesOf(p.Replicas), ISR: image.NamesOf(p.ISR),
 		ELR: image.NamesOf(p.ELR), UnderReplicated: len(p.ISR) < len(p.Replicas), Unclean: p.Unclean}
 	if p.Leader != metadata.NoNode {
 		r.Leader = image.NameOf(p.Leader)
@@ -166,7 +166,7 @@ func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
 	case logs.Store == "":
 		return "records that the flash of " + strings.Join(image.NamesOf(p.LastISR), ", ") + " lost"
 	case image.IsSetAside(logs):
-		return status.AwaitsElection
+		return api.AwaitsElection
 	case len(p.ISR) == 0:
 		return "the former card of " + strings.Join(image.NamesOf(p.LastISR), ", ")
 	}
@@ -174,7 +174,7 @@ func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
 }
 
 // describeView adds the state of this gateway's replica.
-func (s *Partitions) describeView(p *status.Partition, v *replica.View, image *metadata.Image) {
+func (s *Partitions) describeView(p *api.Partition, v *replica.View, image *metadata.Image) {
 	r := &p.Replication
 	if v.Role != replica.RoleIdle {
 		r.Role = v.Role.String()
@@ -182,7 +182,7 @@ func (s *Partitions) describeView(p *status.Partition, v *replica.View, image *m
 	r.MaybeAcked, r.Diverged = v.MaybeAcked, v.Diverged
 	r.Truncated, r.FetchError, r.Starved, r.Stopped = v.Truncated, v.FetchError, v.Starved, v.Broken
 	for _, f := range v.Followers {
-		one := status.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, CaughtUp: -1}
+		one := api.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, CaughtUp: -1}
 		if f.Incarnation != 0 && f.Incarnation < image.Incarnation(f.Node) { // it has restarted, perhaps with an empty disk
 			one.Lag = p.EndOffset
 		}

@@ -8,16 +8,16 @@ import (
 	"log/slog"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 
 // Client returns a client for the site port of a member that is in touch.
-func (s *Site) Client(name string) (*status.Client, error) {
+func (s *Site) Client(name string) (*api.Client, error) {
 	if s.IsAlone() {
-		return nil, fmt.Errorf("%q: %w", name, status.ErrNoSite)
+		return nil, fmt.Errorf("%q: %w", name, api.ErrNoSite)
 	}
 	m, err := s.member(name)
 	if err != nil {
@@ -33,7 +33,7 @@ func (s *Site) Client(name string) (*status.Client, error) {
 		}
 		address = cmp.Or(g.Meta.Address, address)
 	}
-	return status.NewRemoteClient(address, s.Port.Dial), nil
+	return api.NewRemoteClient(address, s.Port.Dial), nil
 }
 
 // probeTimeout is the timeout for a probe of another gateway.

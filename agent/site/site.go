@@ -21,9 +21,9 @@ import (
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
-	floating "cistern/gossip/vip"
+	"cistern/gossip/vip"
 	"cistern/segstore"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
@@ -68,11 +68,11 @@ type Site struct {
 	Forward  *forward.Forwarder
 
 	// A site of one has none of these.
-	Port     *port.Port
+	Port     *transport.Port
 	Gossip   *gossip.Membership
-	Floating *floating.Address // Start does not run it
-	Address  string            // of the site port, for other gateways
-	SaltKey  []byte            // see users.Verifier
+	Floating *vip.Address // Start does not run it
+	Address  string       // of the site port, for other gateways
+	SaltKey  []byte       // see users.Verifier
 
 	cfg      Config
 	config   *config.Config
@@ -145,7 +145,7 @@ func (s *Site) open() error {
 		return err
 	}
 	s.SaltKey = keys[0].Salt()
-	if s.Port, err = port.Listen(c.Listen, keys[0], s.name, keys[1:]...); err != nil {
+	if s.Port, err = transport.Listen(c.Listen, keys[0], s.name, keys[1:]...); err != nil {
 		return listen.Explain(listen.KeySitePort, err)
 	}
 	s.Port.Logger = s.log
@@ -171,7 +171,7 @@ func (s *Site) open() error {
 	override(&policy.DrainAfter, c.Timing.DrainAfter)
 	override(&policy.DrainBackAfter, s.config.Internal.DrainBackAfter)
 	s.keeper = &quorum.Keeper{Quorum: s.raft, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
-	s.Floating = floating.New(floating.Config{Name: s.name, Prefix: c.Floating(), Site: s, Transport: s.Gossip, Logger: s.log})
+	s.Floating = vip.New(vip.Config{Name: s.name, Prefix: c.Floating(), Site: s, Transport: s.Gossip, Logger: s.log})
 	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
 	s.openReplicas(
 		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, ReplicaLagMax: c.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Internal.ScrubEvery},

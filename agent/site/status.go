@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/gossip"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
@@ -14,7 +14,7 @@ import (
 )
 
 // Describe adds the state of the site to a status. addStreams has to add the streams with their offsets.
-func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
+func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	f := s.Forward.Status() // first: a record that reaches its leader meanwhile is counted twice, rather than not at all
 	addStreams(d)
 	image := s.Image()
@@ -32,7 +32,7 @@ func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
 	d.Site.NoOperators = len(s.config.Site.Operators) == 0
 	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.cfg.UnsignedUsers()
 	if d.Site.Quorum.Removed {
-		d.MQTT.Listeners = []status.Listener{} // closed: see WhileMember
+		d.MQTT.Listeners = []api.Listener{} // closed: see WhileMember
 	}
 	partitions := Partitions{Gateway: s.name, Store: s.store, Replicas: s.Replicas, Expect: s.expect(), HasUplink: s.config.Uplink.Centre() != config.CentreNone}
 	partitions.Describe(d, image, f.Partitions)
@@ -42,26 +42,26 @@ func (s *Site) Describe(d *status.Document, addStreams func(*status.Document)) {
 }
 
 // status returns the site's members, and the state of the quorum.
-func (s *Site) status(image *metadata.Image) *status.Site {
+func (s *Site) status(image *metadata.Image) *api.Site {
 	q := s.raft.Status()
 	q.Removed = s.removal.isRemoved()
-	return &status.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: q, Members: s.members(image, q),
+	return &api.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: q, Members: s.members(image, q),
 		Conflict: q.Conflict, Behind: q.Behind, Failure: q.Failure, WaitsFor: s.joinState(q).reason(),
 		ReplaceSeconds: s.config.Site.ReplaceAfter.Seconds()}
 }
 
 // mending returns the ranges of records that flash has lost here, and that could not be fetched at the first attempt.
-func (s *Site) mending(image *metadata.Image) []status.Mending {
-	all := []status.Mending{}
+func (s *Site) mending(image *metadata.Image) []api.Mending {
+	all := []api.Mending{}
 	for _, r := range s.Replicas.Repairer().Pending() {
 		if r.Reason == "" {
 			continue // the first attempt is under way
 		}
-		m := status.Mending{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
+		m := api.Mending{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
 			Seconds: s.Replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.Awaits), Unproven: image.NamesOf(r.Unproven), Reason: human.OneLine(r.Reason)}
 		all = append(all, m)
 	}
-	slices.SortFunc(all, func(a, b status.Mending) int {
+	slices.SortFunc(all, func(a, b api.Mending) int {
 		return cmp.Or(cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.First, b.First))
 	})
 	return all
@@ -78,16 +78,16 @@ func (s *Site) nameConflict() string {
 }
 
 // Members returns the site's gateways by name, with their states from gossip.
-func (s *Site) Members() []status.Member { return s.members(s.Image(), s.raft.Status()) }
+func (s *Site) Members() []api.Member { return s.members(s.Image(), s.raft.Status()) }
 
 // WithQuarantine returns the names of the other gateways that have quarantined records.
 func (s *Site) WithQuarantine() []string { return s.status(s.Image()).GatewaysWithQuarantine() }
 
-func (s *Site) members(image *metadata.Image, q quorum.Status) []status.Member {
-	byName := map[string]*status.Member{}
+func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {
+	byName := map[string]*api.Member{}
 	leaders, replicas := countReplicas(image)
 	for _, m := range image.Members {
-		byName[m.Name] = &status.Member{Name: m.Name, State: status.MemberUnknown, Since: s.cfg.Started, ID: m.ID, Incarnation: m.Incarnation, Fenced: m.Fenced, Evacuated: m.Evacuated,
+		byName[m.Name] = &api.Member{Name: m.Name, State: api.MemberUnknown, Since: s.cfg.Started, ID: m.ID, Incarnation: m.Incarnation, Fenced: m.Fenced, Evacuated: m.Evacuated,
 			Leads: leaders[m.ID], Replicas: replicas[m.ID], Meta: gossip.Meta{Address: m.Address, Zone: m.Zone, Version: m.Version}}
 	}
 	for _, g := range s.Gossip.Members() {
@@ -96,19 +96,19 @@ func (s *Site) members(image *metadata.Image, q quorum.Status) []status.Member {
 			continue // it was removed, or has never joined
 		}
 		if m == nil {
-			m = &status.Member{Name: g.Name}
+			m = &api.Member{Name: g.Name}
 			byName[g.Name] = m
 		}
 		m.State, m.Since, m.Meta = g.State.String(), g.Since, g.Meta
 		m.RoundTripSeconds, m.UDPBlocked = g.RoundTrip.Seconds(), g.UDPBlocked
 	}
-	all := make([]status.Member, 0, len(byName))
+	all := make([]api.Member, 0, len(byName))
 	for _, m := range byName {
 		m.Self = m.Name == s.name
 		m.Voter, m.QuorumLeader = slices.Contains(q.Voters, m.Name), m.Name == q.Leader
 		all = append(all, *m)
 	}
-	slices.SortFunc(all, func(a, b status.Member) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(all, func(a, b api.Member) int { return cmp.Compare(a.Name, b.Name) })
 	return all
 }
 

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/metadata"
 	"cistern/segstore/forward"
 )
@@ -31,9 +31,9 @@ func TestWhyParked(t *testing.T) {
 		{0, "g1 g2 g3", "", ""},
 		{1, "g1 g2 g3", "s/1: the partition has no leader", "s/1 has no leader"},
 	} {
-		site := &status.Site{}
+		site := &api.Site{}
 		for _, name := range strings.Fields(test.alive) {
-			site.Members = append(site.Members, status.Member{Name: name, State: status.MemberAlive})
+			site.Members = append(site.Members, api.Member{Name: name, State: api.MemberAlive})
 		}
 		p := forward.PartitionStatus{Partition: metadata.PartitionID{Stream: "s", Partition: test.partition}, Cause: test.cause}
 		if got := whyParked(&p, image, site); got != test.want {
@@ -59,7 +59,7 @@ func TestAwaited(t *testing.T) {
 		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}, ELR: []metadata.NodeID{2}}, 0, "g2 or g3"},
 		{empty, 0, "the former card of g1"},
 		{empty, 1, "the former card of g1"},
-		{empty, 2, status.AwaitsElection},
+		{empty, 2, api.AwaitsElection},
 		{metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}}, 0, "records that the flash of g1 lost"},
 	} {
 		m := image.Members[2]

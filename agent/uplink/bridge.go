@@ -7,14 +7,14 @@ import (
 	"cistern/bridge/drain/mqttsink"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
 // Retained is the site's retained messages.
 type Retained interface {
 	// Get returns the committed retained message of a topic, or nil if there is none. The error says that it can't be read now.
-	Get(topic string) (*message.Message, error)
+	Get(topic string) (*record.Message, error)
 	// Topics returns the topics with a retained message whose route leads to partition p.
 	Topics(p metadata.PartitionID) ([]string, error)
 }
@@ -80,7 +80,7 @@ func (o *Outbox) logEnd(p metadata.PartitionID) int64 {
 }
 
 // IsInBacklog reports whether this gateway's drain has yet to send the record of a message.
-func (o *Outbox) IsInBacklog(m *message.Message) bool {
+func (o *Outbox) IsInBacklog(m *record.Message) bool {
 	if o.Drain == nil {
 		return false
 	}
@@ -98,7 +98,7 @@ func (o *Outbox) HasBacklog(p metadata.PartitionID) bool {
 }
 
 // restorable implements mqttsink.Config.Restorable. It leaves out topics that the bridge also reads, since the broker may have a newer value.
-func (o *Outbox) restorable(yield func(*message.Message) bool) {
+func (o *Outbox) restorable(yield func(*record.Message) bool) {
 	rules := o.config.Uplink.MQTT.Topics
 	outbound, inbound := rules.ToRemote(), rules.Inbound()
 	isInbound := func(topic string) bool {
@@ -124,7 +124,7 @@ func (o *Outbox) restorable(yield func(*message.Message) bool) {
 			}
 			m, _ := o.cfg.Retained.Get(topic)
 			if topic == o.config.Uplink.MQTT.LocalStateTopic { // it still has the state from before this connection
-				m = &message.Message{Topic: topic, Payload: []byte(client.StateUp), QoS: 1}
+				m = &record.Message{Topic: topic, Payload: []byte(client.StateUp), QoS: 1}
 			}
 			if m != nil && !o.IsInBacklog(m) && !yield(m) {
 				return

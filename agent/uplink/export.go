@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"cistern/bridge/drain"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/export"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -33,7 +33,7 @@ func (o *Outbox) Export(ctx context.Context, q export.Query, emit func(*export.P
 			return err
 		}
 	}
-	shaper, origin := shape.New(shape.Config{BootAt: o.cfg.BootAt}), o.exportOrigin()
+	shaper, origin := rebatch.New(rebatch.Config{BootAt: o.cfg.BootAt}), o.exportOrigin()
 	for i, log := range logs {
 		stream, _ := o.store.Stream(log.Partition().Stream)
 		for _, r := range ranges[i] {

@@ -9,18 +9,18 @@ import (
 	"sync"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
 // HandleOrders lets a server carry out the orders to the drain.
-func (o *Outbox) HandleOrders(server *status.Server) {
-	status.MoveExported.Handle(server, o.Move)
-	status.PauseDrain.Handle(server, o.PauseDrain)
-	status.SkipDrain.Handle(server, o.SkipDrain)
-	status.RetryDrain.Handle(server, o.RetryDrain)
-	status.ListReplayable.Handle(server, o.ListReplayable)
+func (o *Outbox) HandleOrders(server *api.Server) {
+	api.MoveExported.Handle(server, o.Move)
+	api.PauseDrain.Handle(server, o.PauseDrain)
+	api.SkipDrain.Handle(server, o.SkipDrain)
+	api.RetryDrain.Handle(server, o.RetryDrain)
+	api.ListReplayable.Handle(server, o.ListReplayable)
 	server.Replay = o.Replay
 }
 
@@ -33,7 +33,7 @@ func (o *Outbox) selected(stream string, partition int32) (ids []metadata.Partit
 		}
 		known = true
 		for n := range c.Partitions {
-			if partition == status.AllPartitions || n == partition {
+			if partition == api.AllPartitions || n == partition {
 				ids = append(ids, metadata.PartitionID{Stream: c.Name, Partition: n})
 			}
 		}
@@ -68,10 +68,10 @@ const (
 
 // PauseDrain carries out status.PauseDrain. The cursor of a partition has the state, so it stays paused when another
 // gateway takes over its drain.
-func (o *Outbox) PauseDrain(ctx context.Context, order status.PauseOrder) (answer status.PauseAnswer, err error) {
+func (o *Outbox) PauseDrain(ctx context.Context, order api.PauseOrder) (answer api.PauseAnswer, err error) {
 	order.Here = order.Here || o.cfg.IsAlone
 	if o.Drain == nil && order.Here {
-		return answer, status.ErrNoUplink
+		return answer, api.ErrNoUplink
 	}
 	left, err := o.drainedPartitions(order.Stream, order.Partition)
 	if err != nil {
@@ -81,7 +81,7 @@ func (o *Outbox) PauseDrain(ctx context.Context, order status.PauseOrder) (answe
 	if order.Here {
 		tries = 1
 	}
-	hasUplink := func(d status.DrainedAt) bool { return d.Error != status.ErrNoUplink.Error() }
+	hasUplink := func(d api.DrainedAt) bool { return d.Error != api.ErrNoUplink.Error() }
 	for try := range tries {
 		if try > 0 && retry.Sleep(ctx, pauseRetry) != nil {
 			break
@@ -100,14 +100,14 @@ func (o *Outbox) PauseDrain(ctx context.Context, order status.PauseOrder) (answe
 		}
 	}
 	if len(answer.Done) == 0 && len(answer.Elsewhere) > 0 && !slices.ContainsFunc(answer.Elsewhere, hasUplink) {
-		return answer, status.ErrNoUplink
+		return answer, api.ErrNoUplink
 	}
 	slices.Sort(answer.Done)
 	return answer, nil
 }
 
 // pauseOnce tries once to pause or resume partitions, also at the other gateways of the site.
-func (o *Outbox) pauseOnce(ctx context.Context, order status.PauseOrder, all []metadata.PartitionID) (done []string, failed []status.DrainedAt) {
+func (o *Outbox) pauseOnce(ctx context.Context, order api.PauseOrder, all []metadata.PartitionID) (done []string, failed []api.DrainedAt) {
 	done, failed = o.pauseHere(ctx, all, order.On)
 	if !order.Here {
 		var others []string
@@ -143,7 +143,7 @@ func (o *Outbox) isDrained(stream string) bool {
 }
 
 // pauseHere pauses or resumes the partitions that this gateway drains, all at the same time.
-func (o *Outbox) pauseHere(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []status.DrainedAt) {
+func (o *Outbox) pauseHere(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []api.DrainedAt) {
 	errs := make([]error, len(all))
 	var pausing sync.WaitGroup
 	for i, p := range all {
@@ -155,13 +155,13 @@ func (o *Outbox) pauseHere(ctx context.Context, all []metadata.PartitionID, on b
 	}
 	pausing.Wait()
 	for i, p := range all {
-		at := status.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
+		at := api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
 		switch {
 		case errs[i] == nil:
 			done = append(done, at.Partition)
 			continue
 		case o.Drain == nil && at.Gateway == o.config.Gateway.Name:
-			at.Error = status.ErrNoUplink.Error()
+			at.Error = api.ErrNoUplink.Error()
 		case errs[i] != errElsewhere:
 			at.Error = errs[i].Error()
 		}
@@ -183,39 +183,39 @@ func (o *Outbox) pause(ctx context.Context, p metadata.PartitionID, on bool) err
 var errElsewhere = errors.New("another gateway drains the partition")
 
 // SkipDrain carries out status.SkipDrain.
-func (o *Outbox) SkipDrain(ctx context.Context, order status.SkipOrder) (status.SkipAnswer, error) {
-	if order.To < status.SkipToEnd {
-		return status.SkipAnswer{}, fmt.Errorf("no such offset: %d", order.To)
+func (o *Outbox) SkipDrain(ctx context.Context, order api.SkipOrder) (api.SkipAnswer, error) {
+	if order.To < api.SkipToEnd {
+		return api.SkipAnswer{}, fmt.Errorf("no such offset: %d", order.To)
 	}
 	if order.Stream == metadata.QuarantineStream {
 		return o.skipQuarantined(&order)
 	}
 	p := metadata.PartitionID{Stream: order.Stream, Partition: order.Partition}
 	if order.Partition < 0 {
-		return status.SkipAnswer{}, fmt.Errorf("no such partition: %d", order.Partition)
+		return api.SkipAnswer{}, fmt.Errorf("no such partition: %d", order.Partition)
 	}
 	if _, err := o.selected(order.Stream, order.Partition); err != nil {
-		return status.SkipAnswer{}, err
+		return api.SkipAnswer{}, err
 	}
 	log := o.store.Log(p)
 	switch {
 	case o.Drain == nil && (o.cfg.IsAlone || o.drainer(p) == o.config.Gateway.Name):
-		return status.SkipAnswer{}, status.ErrNoUplink
+		return api.SkipAnswer{}, api.ErrNoUplink
 	case !o.drainsHere(p) || log == nil:
-		return status.SkipAnswer{}, fmt.Errorf("%s; ask there", status.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})
+		return api.SkipAnswer{}, fmt.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})
 	}
 	to := order.To
-	if to == status.SkipToEnd {
+	if to == api.SkipToEnd {
 		to = log.HighWatermark()
 	}
 	if to > log.HighWatermark() {
-		return status.SkipAnswer{}, fmt.Errorf("%s is confirmed up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
+		return api.SkipAnswer{}, fmt.Errorf("%s is confirmed up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
 	}
 	skipped, err := o.Drain.Skip(ctx, p, to, order.Why, order.Try)
 	if err != nil {
-		return status.SkipAnswer{}, err
+		return api.SkipAnswer{}, err
 	}
-	answer := status.SkipAnswer{First: skipped.First, Next: skipped.Next, Records: skipped.Records}
+	answer := api.SkipAnswer{First: skipped.First, Next: skipped.Next, Records: skipped.Records}
 	if skipped.Records > 0 {
 		answer.FirstTime, _ = batchTimes(log, skipped.First)
 		_, answer.LastTime = batchTimes(log, skipped.Next-1)
@@ -224,7 +224,7 @@ func (o *Outbox) SkipDrain(ctx context.Context, order status.SkipOrder) (status.
 }
 
 // pauseElsewhere pauses or resumes partitions at the gateways that drain them.
-func (o *Outbox) pauseElsewhere(ctx context.Context, order status.PauseOrder, left []status.DrainedAt) (done []string, failed []status.DrainedAt) {
+func (o *Outbox) pauseElsewhere(ctx context.Context, order api.PauseOrder, left []api.DrainedAt) (done []string, failed []api.DrainedAt) {
 	var gateways []string
 	for _, p := range left {
 		if p.Gateway != "" && p.Gateway != o.config.Gateway.Name && !slices.Contains(gateways, p.Gateway) {
@@ -232,7 +232,7 @@ func (o *Outbox) pauseElsewhere(ctx context.Context, order status.PauseOrder, le
 		}
 	}
 	order.Here = true
-	for _, r := range status.Ask(o.site, gateways, func(c *status.Client) (status.PauseAnswer, error) { return status.PauseDrain.Send(ctx, c, order) }) {
+	for _, r := range api.Ask(o.site, gateways, func(c *api.Client) (api.PauseAnswer, error) { return api.PauseDrain.Send(ctx, c, order) }) {
 		for i := range left {
 			p := &left[i]
 			if p.Gateway != r.Gateway {
@@ -251,5 +251,5 @@ func (o *Outbox) pauseElsewhere(ctx context.Context, order status.PauseOrder, le
 			}
 		}
 	}
-	return done, slices.DeleteFunc(left, func(p status.DrainedAt) bool { return slices.Contains(done, p.Partition) })
+	return done, slices.DeleteFunc(left, func(p api.DrainedAt) bool { return slices.Contains(done, p.Partition) })
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/export"
 	"cistern/gossip/metadata"
@@ -21,15 +21,15 @@ const withUplink = "[uplink.kafka]\nbrokers = ['127.0.0.1:1']\n" + threePartitio
 func TestPauseOrders(t *testing.T) {
 	a := open(t, withUplink)
 	for _, test := range []struct {
-		order status.PauseOrder
+		order api.PauseOrder
 		done  int    // partitions
 		want  string // part of the error
 	}{
-		{status.PauseOrder{Partition: status.AllPartitions, On: true}, 3, ""},
-		{status.PauseOrder{Stream: "mqtt", Partition: 1}, 1, ""},
-		{status.PauseOrder{Stream: "mqtt", Partition: status.AllPartitions}, 3, ""},
-		{status.PauseOrder{Stream: "mqtt", Partition: 3}, 0, "no partition 3"},
-		{status.PauseOrder{Stream: "other", Partition: status.AllPartitions}, 0, `no stream "other"`},
+		{api.PauseOrder{Partition: api.AllPartitions, On: true}, 3, ""},
+		{api.PauseOrder{Stream: "mqtt", Partition: 1}, 1, ""},
+		{api.PauseOrder{Stream: "mqtt", Partition: api.AllPartitions}, 3, ""},
+		{api.PauseOrder{Stream: "mqtt", Partition: 3}, 0, "no partition 3"},
+		{api.PauseOrder{Stream: "other", Partition: api.AllPartitions}, 0, `no stream "other"`},
 	} {
 		answer, err := a.PauseDrain(t.Context(), test.order)
 		if len(answer.Done) != test.done || (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
@@ -57,8 +57,8 @@ func TestSkipOrders(t *testing.T) {
 	for i := range 5 {
 		a.append(t, p, batch.Record{Timestamp: 1_700_000_000_000 + int64(i)*1000})
 	}
-	order := status.SkipOrder{Stream: "mqtt", Partition: 1, To: 3, Try: true, Why: "a test"}
-	want := status.SkipAnswer{First: 0, Next: 3, Records: 3, FirstTime: time.UnixMilli(1_700_000_000_000).UTC(), LastTime: time.UnixMilli(1_700_000_002_000).UTC()}
+	order := api.SkipOrder{Stream: "mqtt", Partition: 1, To: 3, Try: true, Why: "a test"}
+	want := api.SkipAnswer{First: 0, Next: 3, Records: 3, FirstTime: time.UnixMilli(1_700_000_000_000).UTC(), LastTime: time.UnixMilli(1_700_000_002_000).UTC()}
 	for range 2 { // a trial changes nothing
 		if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
 			t.Errorf("trial: got %+v, %v; want %+v", got, err, want)
@@ -71,11 +71,11 @@ func TestSkipOrders(t *testing.T) {
 	if s := a.status().Streams[0].Partitions[1]; s.Cursor != 3 || s.Skipped != 3 || s.Backlog.Records != 2 {
 		t.Errorf("status after 3 of 5 records were skipped: got %+v, want cursor 3 and 2 records in the backlog", s)
 	}
-	order.To = status.SkipToEnd
+	order.To = api.SkipToEnd
 	if got, err := a.SkipDrain(t.Context(), order); err != nil || got.First != 3 || got.Next != 5 {
 		t.Errorf("skip to the end: got %+v, %v; want offsets 3 to 5", got, err)
 	}
-	for _, wrong := range []status.SkipOrder{
+	for _, wrong := range []api.SkipOrder{
 		{Stream: "mqtt", Partition: 1, To: 6}, {Stream: "mqtt", Partition: 3, To: 1}, {Stream: "mqtt", Partition: -1, To: 1}, {Stream: "other"},
 		{Stream: "mqtt", Partition: 1, To: -2},
 	} {
@@ -93,12 +93,12 @@ func TestOrdersWithoutUplink(t *testing.T) {
 	for range 5 {
 		a.append(t, p, batch.Record{Value: []byte("v")})
 	}
-	if _, err := a.PauseDrain(t.Context(), status.PauseOrder{Partition: status.AllPartitions, On: true}); !errors.Is(err, status.ErrNoUplink) {
-		t.Errorf("pause: got %v, want %v", err, status.ErrNoUplink)
+	if _, err := a.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: true}); !errors.Is(err, api.ErrNoUplink) {
+		t.Errorf("pause: got %v, want %v", err, api.ErrNoUplink)
 	}
-	order := status.SkipOrder{Stream: "mqtt", To: 4}
-	if _, err := a.SkipDrain(t.Context(), order); !errors.Is(err, status.ErrNoUplink) {
-		t.Errorf("skip: got %v, want %v", err, status.ErrNoUplink)
+	order := api.SkipOrder{Stream: "mqtt", To: 4}
+	if _, err := a.SkipDrain(t.Context(), order); !errors.Is(err, api.ErrNoUplink) {
+		t.Errorf("skip: got %v, want %v", err, api.ErrNoUplink)
 	}
 	move := export.MoveOrder{Store: a.exportOrigin().Store, Partition: p, To: 4}
 	if got, err := a.Move(t.Context(), move); err != nil || len(got.Skipped) != 1 || got.Skipped[0] != (drain.Range{From: 0, To: 4}) {

@@ -9,12 +9,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/netutil/dialer"
 	"cistern/gossip/base/incident"
@@ -47,7 +47,7 @@ type Config struct {
 
 // Site is the site of a gateway. site.Site implements it, and has the documentation.
 type Site interface {
-	status.Gateways
+	api.Gateways
 	Image() *metadata.Image
 	Streams() []metadata.StreamConfig
 	SettingsHere(metadata.StreamConfig) metadata.StreamConfig
@@ -214,7 +214,7 @@ func (o *Outbox) addRetimed(p metadata.PartitionID, records int64) {
 func (o *Outbox) drainConfig() drain.Config {
 	c := drain.Config{
 		Sink: o.sink, State: o.Cursors, Quarantine: o.quarantine, Limiter: o.limiter,
-		Shaper: shape.New(shape.Config{BootAt: o.cfg.BootAt, Logger: o.log}),
+		Shaper: rebatch.New(rebatch.Config{BootAt: o.cfg.BootAt, Logger: o.log}),
 		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
 		LaneOf:     func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/site"
-	status "cistern/agent/api"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
@@ -87,8 +87,8 @@ func (g *gateway) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
 	}
 }
 
-func (g *gateway) status() *status.Document {
-	d := new(status.Document)
+func (g *gateway) status() *api.Document {
+	d := new(api.Document)
 	g.Describe(d)
 	return d
 }

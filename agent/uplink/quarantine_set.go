@@ -11,7 +11,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -55,10 +55,10 @@ func findSet(store *segstore.Store, name string) *refusedSet {
 
 // refusalNote describes one refused batch. The last note of a set has the sums of all, so the status reads only that one.
 type refusalNote struct {
-	status.Refusal `msgpack:"refusal,noinline"`
-	Earlier        []status.Refusal `msgpack:"earlier"` // the sums of the notes before this one
-	First          int64            `msgpack:"first"`   // the batch has the offsets First to Next-1 in refusedSet.records
-	Next           int64            `msgpack:"next"`
+	api.Refusal `msgpack:"refusal,noinline"`
+	Earlier     []api.Refusal `msgpack:"earlier"` // the sums of the notes before this one
+	First       int64         `msgpack:"first"`   // the batch has the offsets First to Next-1 in refusedSet.records
+	Next        int64         `msgpack:"next"`
 
 	At      int64  `msgpack:"at"`    // the batch's offset in the log that the drain read
 	IsRetry bool   `msgpack:"retry"` // that log was a set
@@ -66,13 +66,13 @@ type refusalNote struct {
 }
 
 func newRefusalNote(p *drain.Poison) *refusalNote {
-	return &refusalNote{Refusal: status.Refusal{Reason: p.Reason, Detail: p.Detail, Records: p.LastOffset - p.FirstOffset + 1, Last: p.Time},
+	return &refusalNote{Refusal: api.Refusal{Reason: p.Reason, Detail: p.Detail, Records: p.LastOffset - p.FirstOffset + 1, Last: p.Time},
 		At: p.FirstOffset, IsRetry: metadata.IsRetry(p.Partition.Stream), CRC: crc32.ChecksumIEEE(p.Batch)}
 }
 
 // sums returns the refusals of a set up to this note.
-func (n *refusalNote) sums() []status.Refusal {
-	return status.AddRefusal(slices.Clone(n.Earlier), n.Refusal)
+func (n *refusalNote) sums() []api.Refusal {
+	return api.AddRefusal(slices.Clone(n.Earlier), n.Refusal)
 }
 
 // note returns the note at an offset, or nil if it can't be read.

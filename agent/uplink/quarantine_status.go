@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"cistern/agent/admin/tail"
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -29,20 +29,20 @@ func (q *quarantine) partitions() map[metadata.PartitionID]int64 {
 
 // status describes the quarantined records. running are the drain's partitions. It returns nil if the quarantine is empty,
 // and has no problem.
-func (q *quarantine) status(running []drain.PartitionStatus) *status.Quarantine {
+func (q *quarantine) status(running []drain.PartitionStatus) *api.Quarantine {
 	if q == nil {
 		return nil
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	out := &status.Quarantine{Streams: map[string]int64{}}
+	out := &api.Quarantine{Streams: map[string]int64{}}
 	if q.failure != nil { // the drain reports failed writes
 		out.Problem = q.failure.Error()
 	}
 	for _, s := range q.sets() {
 		records := s.count()
 		if s.isSent {
-			r := status.Retry{Partition: s.origin.String(), Records: records, State: drain.StateWaiting}
+			r := api.Retry{Partition: s.origin.String(), Records: records, State: drain.StateWaiting}
 			id := q.retryLog(s).id
 			if i := slices.IndexFunc(running, func(p drain.PartitionStatus) bool { return p.Partition == id }); i >= 0 {
 				r.State, r.Error = running[i].State, running[i].Reason
@@ -62,13 +62,13 @@ func (q *quarantine) status(running []drain.PartitionStatus) *status.Quarantine 
 }
 
 // addReasons adds the refusals of a set to the status.
-func (s *refusedSet) addReasons(out *status.Quarantine) {
+func (s *refusedSet) addReasons(out *api.Quarantine) {
 	_, n := s.lastNote()
 	if n == nil {
 		return
 	}
 	for _, r := range n.sums() {
-		out.Reasons = status.AddRefusal(out.Reasons, r)
+		out.Reasons = api.AddRefusal(out.Reasons, r)
 	}
 	if n.Last.Before(out.Last) {
 		return
@@ -107,7 +107,7 @@ func (q *quarantine) dismissLosses() error {
 }
 
 // describeQuarantine adds the quarantined records to the status, and the progress of those that are sent again.
-func (o *Outbox) describeQuarantine(d *status.Document) {
+func (o *Outbox) describeQuarantine(d *api.Document) {
 	here := o.quarantine.partitions()
 	var running []drain.PartitionStatus
 	if o.Drain != nil && len(here) > 0 {
@@ -130,7 +130,7 @@ func (o *Outbox) describeQuarantine(d *status.Document) {
 const quarantinePoll = 500 * time.Millisecond
 
 // TailQuarantine emits the quarantined records that q selects. It ignores q.Count.
-func (o *Outbox) TailQuarantine(ctx context.Context, q status.TailQuery, emit tail.Emit) error {
+func (o *Outbox) TailQuarantine(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
 	from := o.quarantine
 	if err := from.checkOpen(); err != nil {
 		return err
@@ -166,7 +166,7 @@ func (s *refusedSet) emit(ctx context.Context, filter string, emit tail.Emit, fi
 	}
 	var n *refusalNote
 	records := tail.Range{Log: s.records, Partition: metadata.PartitionID{Stream: metadata.QuarantineStream, Partition: s.origin.Partition}, Next: first, End: end}
-	return records.Emit(ctx, filter, func(r *status.TailRecord) error {
+	return records.Emit(ctx, filter, func(r *api.TailRecord) error {
 		for ; (n == nil || n.Next <= r.Offset) && at < s.notes.EndOffset(); at++ {
 			n = s.note(at)
 		}
@@ -174,7 +174,7 @@ func (s *refusedSet) emit(ctx context.Context, filter string, emit tail.Emit, fi
 		if n != nil && n.First <= r.Offset && r.Offset < n.Next {
 			reason = n.Reason + ": " + human.OneLine(n.Detail)
 		}
-		r.Headers = append(r.Headers, status.TailHeader{Key: message.HeaderRefused, Value: fmt.Sprintf("%s: %s", s.origin, reason)})
+		r.Headers = append(r.Headers, api.TailHeader{Key: record.HeaderRefused, Value: fmt.Sprintf("%s: %s", s.origin, reason)})
 		return emit(r)
 	})
 }

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"cistern/agent/admin/tail"
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -61,8 +61,8 @@ func tailOf(q *quarantine) *tail.Source {
 // quarantined returns the records that a tail shows, as "key: origin and reason".
 func quarantined(t *testing.T, from *quarantine) (lines []string) {
 	t.Helper()
-	q := status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Beginning: true}
-	err := tailOf(from).Tail(t.Context(), q, func(r *status.TailRecord) error {
+	q := api.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Beginning: true}
+	err := tailOf(from).Tail(t.Context(), q, func(r *api.TailRecord) error {
 		lines = append(lines, r.Key+": "+r.RefusedReason())
 		return nil
 	})
@@ -188,11 +188,11 @@ func TestQuarantineCantBeOpened(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := openWith(t, c)
-	var h status.Health
-	new(status.Warner).Warn(&h, a.status())
+	var h api.Health
+	new(api.Warner).Warn(&h, a.status())
 	health := h.Active()
-	if !slices.ContainsFunc(health, func(w status.ActiveWarning) bool {
-		return w.Code == status.Quarantined && strings.Contains(w.Detail, "can't be opened")
+	if !slices.ContainsFunc(health, func(w api.ActiveWarning) bool {
+		return w.Code == api.Quarantined && strings.Contains(w.Detail, "can't be opened")
 	}) {
 		t.Errorf("got %+v, want a warning that it can't be opened", health)
 	}
@@ -209,8 +209,8 @@ func TestTailFollowsQuarantine(t *testing.T) {
 		var got []string
 		ended := make(chan error)
 		go func() {
-			query := status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Follow: true, Count: 2}
-			ended <- tailOf(q).Tail(t.Context(), query, func(r *status.TailRecord) error { got = append(got, r.Key); return nil })
+			query := api.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Follow: true, Count: 2}
+			ended <- tailOf(q).Tail(t.Context(), query, func(r *api.TailRecord) error { got = append(got, r.Key); return nil })
 		}()
 		for _, p := range []drain.Poison{refusedRecord(t, 1, 1), refusedRecord(t, 2, 1)} {
 			time.Sleep(time.Second)
@@ -245,9 +245,9 @@ func TestCommandsWithClosedQuarantine(t *testing.T) {
 	}
 	a := openWith(t, c)
 	for _, isClosed := range []bool{true, false} {
-		_, retryErr := a.RetryDrain(t.Context(), status.RetryOrder{Partition: status.AllPartitions})
-		_, skipErr := a.SkipDrain(t.Context(), status.SkipOrder{Stream: metadata.QuarantineStream, Try: true})
-		tailErr := a.TailQuarantine(t.Context(), status.TailQuery{Stream: metadata.QuarantineStream, Filter: "#"}, nil)
+		_, retryErr := a.RetryDrain(t.Context(), api.RetryOrder{Partition: api.AllPartitions})
+		_, skipErr := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.QuarantineStream, Try: true})
+		tailErr := a.TailQuarantine(t.Context(), api.TailQuery{Stream: metadata.QuarantineStream, Filter: "#"}, nil)
 		if (retryErr != nil) != isClosed || (skipErr != nil) != isClosed || (tailErr != nil) != isClosed || (a.status().Quarantine != nil) != isClosed {
 			t.Errorf("closed %v: got %v; %v; %v; and the status %+v", isClosed, retryErr, skipErr, tailErr, a.status().Quarantine)
 		}

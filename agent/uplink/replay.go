@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/replay"
 	"cistern/gossip/base/human"
@@ -32,7 +32,7 @@ var (
 )
 
 // Replay is a status.ReplayFunc.
-func (o *Outbox) Replay(ctx context.Context, r status.ReplayRequest, report func(status.ReplayProgress)) error {
+func (o *Outbox) Replay(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	if len(r.Partitions) > 0 {
 		return o.replayHere(ctx, r, report)
 	}
@@ -64,15 +64,15 @@ type replayPlan struct {
 // planReplay asks all gateways for their partitions. It returns an error unless each partition has one that replays it.
 func (o *Outbox) planReplay(ctx context.Context, stream string) (*replayPlan, error) {
 	if o.Drain == nil && o.cfg.IsAlone {
-		return nil, status.ErrNoUplink
+		return nil, api.ErrNoUplink
 	}
-	wanted, err := o.drainedPartitions(stream, status.AllPartitions)
+	wanted, err := o.drainedPartitions(stream, api.AllPartitions)
 	if err != nil {
 		return nil, err
 	}
 	plan := &replayPlan{map[string][]metadata.PartitionID{}, map[string]replay.Stored{}}
 	planned, failures := map[metadata.PartitionID]bool{}, map[string]error{}
-	for _, reply := range o.askReplayable(ctx, status.ReplayableQuery{Stream: stream}) {
+	for _, reply := range o.askReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
 		failures[reply.Gateway] = reply.Err
 		for _, x := range reply.Answer {
 			if !metadata.IsOfGateway(x.Partition.Stream) && (planned[x.Partition] || o.drainer(x.Partition) != reply.Gateway) {
@@ -87,7 +87,7 @@ func (o *Outbox) planReplay(ctx context.Context, stream string) (*replayPlan, er
 	}
 	for _, p := range wanted {
 		if !planned[p] && isReplayed(p.Stream, stream) {
-			at := status.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
+			at := api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
 			return nil, fmt.Errorf("nothing was replayed: %s: %w", at, cmp.Or(failures[at.Gateway], errDrainNotBegun))
 		}
 	}
@@ -95,8 +95,8 @@ func (o *Outbox) planReplay(ctx context.Context, stream string) (*replayPlan, er
 }
 
 // askReplayable asks all gateways of the site, this one first.
-func (o *Outbox) askReplayable(ctx context.Context, q status.ReplayableQuery) []status.Reply[[]status.Replayable] {
-	own := status.Reply[[]status.Replayable]{Gateway: o.config.Gateway.Name}
+func (o *Outbox) askReplayable(ctx context.Context, q api.ReplayableQuery) []api.Reply[[]api.Replayable] {
+	own := api.Reply[[]api.Replayable]{Gateway: o.config.Gateway.Name}
 	own.Answer, own.Err = o.ListReplayable(ctx, q)
 	var others []string
 	for _, m := range o.site.Image().Members {
@@ -104,7 +104,7 @@ func (o *Outbox) askReplayable(ctx context.Context, q status.ReplayableQuery) []
 			others = append(others, m.Name)
 		}
 	}
-	replies := status.Ask(o.site, others, func(c *status.Client) ([]status.Replayable, error) { return status.ListReplayable.Send(ctx, c, q) })
+	replies := api.Ask(o.site, others, func(c *api.Client) ([]api.Replayable, error) { return api.ListReplayable.Send(ctx, c, q) })
 	return slices.Insert(replies, 0, own)
 }
 
@@ -124,7 +124,7 @@ func isReplayed(stream, selected string) bool {
 // lockReplay allows one replay at a time, to bound the memory. It waits for one that was just interrupted.
 func (o *Outbox) lockReplay(ctx context.Context) (unlock func(), err error) {
 	if o.Drain == nil {
-		return nil, status.ErrNoUplink
+		return nil, api.ErrNoUplink
 	}
 	select {
 	case o.replaying <- struct{}{}:
@@ -136,7 +136,7 @@ func (o *Outbox) lockReplay(ctx context.Context) (unlock func(), err error) {
 }
 
 // ListReplayable carries out status.ListReplayable.
-func (o *Outbox) ListReplayable(ctx context.Context, q status.ReplayableQuery) (all []status.Replayable, err error) {
+func (o *Outbox) ListReplayable(ctx context.Context, q api.ReplayableQuery) (all []api.Replayable, err error) {
 	unlock, err := o.lockReplay(ctx)
 	if err != nil {
 		return nil, err
@@ -144,14 +144,14 @@ func (o *Outbox) ListReplayable(ctx context.Context, q status.ReplayableQuery) (
 	defer unlock()
 	for _, log := range o.store.Logs() {
 		if p := log.Partition(); isReplayed(p.Stream, q.Stream) && o.drainsHere(p) {
-			all = append(all, status.Replayable{Partition: p, Stored: replay.Describe(log, o.cfg.BootAt)})
+			all = append(all, api.Replayable{Partition: p, Stored: replay.Describe(log, o.cfg.BootAt)})
 		}
 	}
 	return all, nil
 }
 
 // checkStored returns an error if records of the requested range may have been deleted.
-func (p *replayPlan) checkStored(r status.ReplayRequest) error {
+func (p *replayPlan) checkStored(r api.ReplayRequest) error {
 	var all replay.Stored
 	for _, s := range p.stored {
 		all.Add(s)
@@ -191,7 +191,7 @@ func formatTime(t time.Time) string {
 }
 
 // replayAll has each gateway replay its partitions, and returns the sum of their results. If one fails, the others go on.
-func (o *Outbox) replayAll(ctx context.Context, r status.ReplayRequest, plan *replayPlan, report func(status.ReplayProgress)) replay.Progress {
+func (o *Outbox) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) replay.Progress {
 	gateways := slices.Sorted(maps.Keys(plan.partitions))
 	var mu sync.Mutex
 	parts := slices.Repeat([]replay.Progress{{Searching: true}}, len(gateways))
@@ -206,7 +206,7 @@ func (o *Outbox) replayAll(ctx context.Context, r status.ReplayRequest, plan *re
 	replayPart := func(i int) {
 		part := r
 		part.Partitions = plan.partitions[gateways[i]]
-		err := o.replayAt(ctx, gateways[i], part, func(p status.ReplayProgress) {
+		err := o.replayAt(ctx, gateways[i], part, func(p api.ReplayProgress) {
 			mu.Lock()
 			defer mu.Unlock()
 			parts[i] = p.Progress
@@ -231,7 +231,7 @@ func (o *Outbox) replayAll(ctx context.Context, r status.ReplayRequest, plan *re
 	return sum()
 }
 
-func (o *Outbox) replayAt(ctx context.Context, gateway string, r status.ReplayRequest, report func(status.ReplayProgress)) error {
+func (o *Outbox) replayAt(ctx context.Context, gateway string, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	if gateway == o.config.Gateway.Name {
 		return o.replayHere(ctx, r, report)
 	}
@@ -244,7 +244,7 @@ func (o *Outbox) replayAt(ctx context.Context, gateway string, r status.ReplayRe
 
 // replayHere replays r.Partitions, which this gateway must drain at the start. If their drains move to another one, it goes on
 // as long as its own uplink works: see awaitTakeover.
-func (o *Outbox) replayHere(ctx context.Context, r status.ReplayRequest, report func(status.ReplayProgress)) error {
+func (o *Outbox) replayHere(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	unlock, err := o.lockReplay(ctx)
 	if err != nil {
 		return err
@@ -286,7 +286,7 @@ func (o *Outbox) replayHere(ctx context.Context, r status.ReplayRequest, report 
 // position and sequence numbers refer to a view that only this gateway has. awaitTakeover returns nil when ctx ends.
 func (o *Outbox) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
 	patience := cmp.Or(o.config.Site.Timing.DrainAfter, controller.DefaultPolicy().DrainAfter)
-	for lastUp := time.Now(); retry.Sleep(ctx, status.ReplayInterval) == nil; {
+	for lastUp := time.Now(); retry.Sleep(ctx, api.ReplayInterval) == nil; {
 		if (linkedSink{o.sink, o}).Uplink().State == drain.UplinkUp {
 			lastUp = time.Now()
 		}
@@ -322,23 +322,23 @@ func (o *Outbox) replaySource(p metadata.PartitionID) (s replay.Source, err erro
 }
 
 // whileReporting calls run. It reports the progress before that, in each status.ReplayInterval, and afterwards.
-func whileReporting(id string, progress func() replay.Progress, report func(status.ReplayProgress), run func()) {
+func whileReporting(id string, progress func() replay.Progress, report func(api.ReplayProgress), run func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		run()
 	}()
-	tick := time.NewTicker(status.ReplayInterval)
+	tick := time.NewTicker(api.ReplayInterval)
 	defer tick.Stop()
 	for running := true; running; {
-		report(status.ReplayProgress{ID: id, Progress: progress()})
+		report(api.ReplayProgress{ID: id, Progress: progress()})
 		select {
 		case <-done:
 			running = false
 		case <-tick.C:
 		}
 	}
-	report(status.ReplayProgress{ID: id, Progress: progress()})
+	report(api.ReplayProgress{ID: id, Progress: progress()})
 }
 
 // replayLog reads as subscribers do: commits go first, and records that the disk has lost come from another replica.

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -164,13 +164,13 @@ func (o *Outbox) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
 }
 
 // RetryDrain carries out status.RetryDrain. On a site it asks the other gateways with quarantined records, too.
-func (o *Outbox) RetryDrain(ctx context.Context, order status.RetryOrder) (answer status.RetryAnswer, err error) {
+func (o *Outbox) RetryDrain(ctx context.Context, order api.RetryOrder) (answer api.RetryAnswer, err error) {
 	var others []string
 	if !o.cfg.IsAlone && !order.Here {
 		others = o.site.WithQuarantine()
 	}
 	if o.Drain == nil && len(others) == 0 {
-		return answer, status.ErrNoUplink
+		return answer, api.ErrNoUplink
 	}
 	if o.Drain != nil {
 		if answer, err = o.retryHere(order); err != nil {
@@ -178,7 +178,7 @@ func (o *Outbox) RetryDrain(ctx context.Context, order status.RetryOrder) (answe
 		}
 	}
 	order.Here = true
-	for _, r := range status.Ask(o.site, others, func(c *status.Client) (status.RetryAnswer, error) { return status.RetryDrain.Send(ctx, c, order) }) {
+	for _, r := range api.Ask(o.site, others, func(c *api.Client) (api.RetryAnswer, error) { return api.RetryDrain.Send(ctx, c, order) }) {
 		answer.Done = append(answer.Done, r.Answer.Done...)
 		if r.Err != nil {
 			answer.Elsewhere = append(answer.Elsewhere, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
@@ -188,7 +188,7 @@ func (o *Outbox) RetryDrain(ctx context.Context, order status.RetryOrder) (answe
 }
 
 // retryHere sends the records in this gateway's quarantine again.
-func (o *Outbox) retryHere(order status.RetryOrder) (answer status.RetryAnswer, err error) {
+func (o *Outbox) retryHere(order api.RetryOrder) (answer api.RetryAnswer, err error) {
 	if order.Stream == metadata.QuarantineStream {
 		order.Stream = ""
 	}
@@ -197,7 +197,7 @@ func (o *Outbox) retryHere(order status.RetryOrder) (answer status.RetryAnswer, 
 	}
 	here := o.quarantine.partitions()
 	for p := range here {
-		if order.Stream != "" && order.Stream != p.Stream || order.Partition != status.AllPartitions && order.Partition != p.Partition {
+		if order.Stream != "" && order.Stream != p.Stream || order.Partition != api.AllPartitions && order.Partition != p.Partition {
 			delete(here, p)
 		}
 	}
@@ -211,7 +211,7 @@ func (o *Outbox) retryHere(order status.RetryOrder) (answer status.RetryAnswer, 
 			err = errors.Join(err, fmt.Errorf("%s: %w", p, failed))
 			continue
 		}
-		answer.Done = append(answer.Done, status.Retry{Partition: p.String(), Records: records})
+		answer.Done = append(answer.Done, api.Retry{Partition: p.String(), Records: records})
 		o.log.Info("sending quarantined records again, on an operator's order", "partition", p, "records", records)
 	}
 	o.quarantine.wake()
@@ -221,16 +221,16 @@ func (o *Outbox) retryHere(order status.RetryOrder) (answer status.RetryAnswer, 
 
 // skipQuarantined is SkipDrain for metadata.QuarantineStream. It deletes all records, so their number stands for the offset.
 // That also ends retries: one may never end by itself, if flash has no room for the records that are refused again.
-func (o *Outbox) skipQuarantined(order *status.SkipOrder) (status.SkipAnswer, error) {
+func (o *Outbox) skipQuarantined(order *api.SkipOrder) (api.SkipAnswer, error) {
 	q := o.quarantine
 	if err := q.checkOpen(); err != nil {
-		return status.SkipAnswer{}, err
+		return api.SkipAnswer{}, err
 	}
 	if order.Try {
 		records, err := q.discard(0, true)
-		return status.SkipAnswer{Next: records, Records: records}, err
+		return api.SkipAnswer{Next: records, Records: records}, err
 	}
-	if order.To == status.SkipToEnd {
+	if order.To == api.SkipToEnd {
 		order.To = math.MaxInt64
 	}
 	q.turn <- struct{}{}
@@ -244,7 +244,7 @@ func (o *Outbox) skipQuarantined(order *status.SkipOrder) (status.SkipAnswer, er
 		o.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "why", order.Why)
 	}
 	if err != nil {
-		return status.SkipAnswer{}, err
+		return api.SkipAnswer{}, err
 	}
 	for _, s := range sent {
 		_ = o.dropRetryCursor(q.retryLog(s)) // a cursor that is left does no harm
@@ -252,5 +252,5 @@ func (o *Outbox) skipQuarantined(order *status.SkipOrder) (status.SkipAnswer, er
 	if o.Drain != nil {
 		o.Drain.RetryNow() // partitions may wait for room
 	}
-	return status.SkipAnswer{Next: records, Records: records}, nil
+	return api.SkipAnswer{Next: records, Records: records}, nil
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/gossip/metadata"
@@ -343,7 +343,7 @@ func testRetry(t *testing.T, failAt int, isRaised bool) (steps int) {
 func (r *retrySetup) retry(refused int64) {
 	r.t.Helper()
 	r.waitUntil("records are sent again", func() bool {
-		_, err := r.gateway.RetryDrain(context.Background(), status.RetryOrder{Partition: status.AllPartitions})
+		_, err := r.gateway.RetryDrain(context.Background(), api.RetryOrder{Partition: api.AllPartitions})
 		return err == nil
 	})
 	r.waitUntil(fmt.Sprintf("%d records are refused again", refused), func() bool {
@@ -361,7 +361,7 @@ func TestSkipEndsRetry(t *testing.T) {
 			halt := func(on bool) {
 				if !isPaused {
 					p.isOffline.Store(on)
-				} else if _, err := a.PauseDrain(t.Context(), status.PauseOrder{Partition: status.AllPartitions, On: on}); err != nil {
+				} else if _, err := a.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -373,13 +373,13 @@ func TestSkipEndsRetry(t *testing.T) {
 			p.start()
 			refuse(1000)
 			halt(true)
-			if _, err := a.RetryDrain(t.Context(), status.RetryOrder{Partition: status.AllPartitions}); err != nil {
+			if _, err := a.RetryDrain(t.Context(), api.RetryOrder{Partition: api.AllPartitions}); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Minute)
 			key := drain.StateKey(a.quarantine.retryLog(a.quarantine.sentSets()[0]).id)
 			for _, try := range []bool{true, false} {
-				if got, err := a.SkipDrain(t.Context(), status.SkipOrder{Stream: metadata.QuarantineStream, To: 1, Try: try}); got.Records != 1 || err != nil {
+				if got, err := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.QuarantineStream, To: 1, Try: try}); got.Records != 1 || err != nil {
 					t.Fatalf("paused %v, try %v: got %d deleted records, %v; want 1", isPaused, try, got.Records, err)
 				}
 			}

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -14,7 +14,7 @@ import (
 )
 
 // Describe adds the uplink, the streams with their backlog, and the quarantine to a status.
-func (o *Outbox) Describe(d *status.Document) {
+func (o *Outbox) Describe(d *api.Document) {
 	d.Uplink, d.Streams = o.uplinkStatus(time.Now())
 	d.Storage.Lost = append(d.Storage.Lost, o.quarantine.losses()...)
 	d.Unproven = drain.LoadUnproven(o.store.State())
@@ -49,7 +49,7 @@ func (o *Outbox) Quarantined() (records int64) {
 func (o *Outbox) LosesLarge() bool { return o.network.LosesLarge() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
-func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
+func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []api.Stream) {
 	out, drains := drain.Uplink{State: drain.UplinkNone}, map[metadata.PartitionID]drain.PartitionStatus{}
 	if o.Drain != nil {
 		s := o.Drain.Status()
@@ -63,11 +63,11 @@ func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []status.Stream) {
 			drains[p.Partition] = p
 		}
 	}
-	streams := []status.Stream{}
+	streams := []api.Stream{}
 	for _, c := range o.streams() {
 		s := o.streamStatus(c, drains, now)
 		if metadata.IsForeign(c.Name) || o.site.IsOutside() {
-			hasDropped := slices.ContainsFunc(s.Partitions, func(p status.Partition) bool { return p.NewlyDropped > 0 })
+			hasDropped := slices.ContainsFunc(s.Partitions, func(p api.Partition) bool { return p.NewlyDropped > 0 })
 			if s.Backlog.Records == 0 && !hasDropped && !o.hasDiverged(c.Name) {
 				continue
 			}
@@ -95,11 +95,11 @@ func (o *Outbox) streams() (all []metadata.StreamConfig) {
 	return all
 }
 
-func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]drain.PartitionStatus, now time.Time) status.Stream {
-	out := status.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: status.Backlog{OldestSeconds: -1}, Partitions: []status.Partition{}}
+func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]drain.PartitionStatus, now time.Time) api.Stream {
+	out := api.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: api.Backlog{OldestSeconds: -1}, Partitions: []api.Partition{}}
 	for n := range c.Partitions {
 		id := metadata.PartitionID{Stream: c.Name, Partition: n}
-		p := status.Partition{Partition: n, Backlog: status.Backlog{OldestSeconds: -1}, PartitionStatus: drain.PartitionStatus{Cursor: -1}}
+		p := api.Partition{Partition: n, Backlog: api.Backlog{OldestSeconds: -1}, PartitionStatus: drain.PartitionStatus{Cursor: -1}}
 		if log := o.store.Log(id); log != nil {
 			if d, ok := drains[id]; ok {
 				p.PartitionStatus = d
@@ -141,9 +141,9 @@ func (o *Outbox) hasWholeCopy(id metadata.PartitionID) bool {
 }
 
 // backlog returns the records of a partition that are not at the centre yet.
-func (o *Outbox) backlog(log *segstore.Log, p *status.Partition, now time.Time) status.Backlog {
+func (o *Outbox) backlog(log *segstore.Log, p *api.Partition, now time.Time) api.Backlog {
 	first := max(p.StartOffset, p.Cursor, log.Released())
-	b := status.Backlog{Records: max(0, p.HighWatermark-first), OldestSeconds: -1}
+	b := api.Backlog{Records: max(0, p.HighWatermark-first), OldestSeconds: -1}
 	if !o.isForCentre(log) {
 		b.Records = 0
 	}

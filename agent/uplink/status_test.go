@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -21,7 +21,7 @@ func TestBacklog(t *testing.T) {
 		t.Fatalf("got streams %+v, want one with 2 partitions", d.Streams)
 	}
 	empty, got := d.Streams[0].Partitions[0], d.Streams[0].Partitions[1]
-	if empty.Backlog != (status.Backlog{OldestSeconds: -1}) {
+	if empty.Backlog != (api.Backlog{OldestSeconds: -1}) {
 		t.Errorf("backlog of the empty partition: got %+v, want none", empty.Backlog)
 	}
 	b := got.Backlog
@@ -40,7 +40,7 @@ func TestBacklog(t *testing.T) {
 		t.Errorf("backlog after 3 of 4 records were drained: got %+v, want 1 new record", b)
 	}
 	part.Cursor, part.Lag = 4, 0
-	if b := a.backlog(a.store.Log(p), &part, time.Now()); b != (status.Backlog{OldestSeconds: -1}) {
+	if b := a.backlog(a.store.Log(p), &part, time.Now()); b != (api.Backlog{OldestSeconds: -1}) {
 		t.Errorf("backlog after all records were drained: got %+v, want none", b)
 	}
 }

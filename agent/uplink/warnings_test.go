@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/sinktest"
@@ -156,8 +156,8 @@ func (c *faultyCentre) checkWarning(t *testing.T, log *sinktest.Log, bytes int, 
 		t.Fatal(err)
 	}
 	g := sinktest.Start(t, sink, sinktest.Setup{}, log)
-	var j status.Warner
-	var h status.Health
+	var j api.Warner
+	var h api.Health
 	nextWarning := func() (details string) {
 		time.Sleep(5 * time.Second)
 		j.Warn(&h, documentOf(g.Drainer.Status(), int64(bytes)))
@@ -187,12 +187,12 @@ func (c *faultyCentre) checkWarning(t *testing.T, log *sinktest.Log, bytes int, 
 }
 
 // documentOf returns a status with the state of a drain. bytes is the size of a record.
-func documentOf(s drain.Status, bytes int64) *status.Document {
-	d := &status.Document{Uplink: s.Uplink}
+func documentOf(s drain.Status, bytes int64) *api.Document {
+	d := &api.Document{Uplink: s.Uplink}
 	d.Uplink.Kind = "kafka"
 	for _, p := range s.Partitions {
-		d.Streams = append(d.Streams, status.Stream{Name: p.Partition.Stream, Backlog: status.Backlog{Records: p.Lag, Bytes: bytes * p.Lag},
-			Partitions: []status.Partition{{Partition: p.Partition.Partition, PartitionStatus: p}}})
+		d.Streams = append(d.Streams, api.Stream{Name: p.Partition.Stream, Backlog: api.Backlog{Records: p.Lag, Bytes: bytes * p.Lag},
+			Partitions: []api.Partition{{Partition: p.Partition.Partition, PartitionStatus: p}}})
 	}
 	return d
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -49,12 +49,12 @@ func (o Origin) header() batch.RecordHeader {
 	if o.Unproven != 0 {
 		value = fmt.Appendf(value, "/%d", o.Unproven)
 	}
-	return batch.RecordHeader{Key: message.HeaderOrder, Value: value}
+	return batch.RecordHeader{Key: record.HeaderOrder, Value: value}
 }
 
 // originOf returns the origin of a record of the commands stream. ok is false for a record that the downlink has not written.
 func originOf(r *batch.Record) (o Origin, ok bool) {
-	text, _ := header(r, message.HeaderOrder)
+	text, _ := header(r, record.HeaderOrder)
 	n, _ := fmt.Sscanf(text, originFormat+"/%d", &o.Partition, &o.Next, &o.Time, &o.Sum, &o.Unproven)
 	return o, n >= 4
 }
@@ -108,7 +108,7 @@ const (
 // id returns the id of a command: that of its sender, or else its position upstream. wantsReceipts is false if it has no header
 // cistern.receipt.
 func (c *Command) id() (id string, wantsReceipts bool) {
-	id, wantsReceipts = header(&c.Record, message.HeaderReceipt)
+	id, wantsReceipts = header(&c.Record, record.HeaderReceipt)
 	if id == "" || !isText(id, maxIDBytes) {
 		id = fmt.Sprintf("%d-%d-%d", c.Origin.Partition, c.Origin.Next-1, c.Origin.Time) // offsets repeat in a new topic
 	}
@@ -131,19 +131,19 @@ type parsed struct {
 
 // parse checks a command, and gives it the default expiry. The error is the reason to reject it.
 func (c *Command) parse(config *Config) (p parsed, err error) {
-	topic := message.TopicOf(&c.Record)
-	site, hasSite := header(&c.Record, message.HeaderSite)
+	topic := record.TopicOf(&c.Record)
+	site, hasSite := header(&c.Record, record.HeaderSite)
 	isRequest := strings.HasPrefix(topic, RequestPrefix) && config.Answer != nil
 	switch size := batch.SizeAlone(&c.Record); {
 	case c.Invalid != nil:
 		return p, c.Invalid
 	case !hasSite && config.IsShared:
-		return p, fmt.Errorf("it names no site, and several sites may read its Kafka topic: set the header %s", message.HeaderSite)
+		return p, fmt.Errorf("it names no site, and several sites may read its Kafka topic: set the header %s", record.HeaderSite)
 	case hasSite && site != config.Site:
 		return p, fmt.Errorf("it is for the site %.50q, but in the Kafka topic of %q", site, config.Site)
 	case topic == "":
 		return p, errors.New("it has no topic: set its key, or the header mqtt.topic")
-	case !message.IsTopic(topic) || len(topic) > MaxTopicBytes:
+	case !record.IsTopic(topic) || len(topic) > MaxTopicBytes:
 		return p, fmt.Errorf("its topic is not valid: it must be text of at most %d bytes, without + and #", MaxTopicBytes)
 	case size > MaxCommandBytes:
 		return p, fmt.Errorf("it has %s bytes, at most %s are allowed", human.Count(size), human.Count(MaxCommandBytes))
@@ -153,7 +153,7 @@ func (c *Command) parse(config *Config) (p parsed, err error) {
 	case !config.Allows(topic):
 		return p, errors.New(notAllowed)
 	}
-	p.headers = []batch.RecordHeader{textHeader(message.HeaderTopic, topic)}
+	p.headers = []batch.RecordHeader{textHeader(record.HeaderTopic, topic)}
 	for _, h := range c.Headers {
 		if err := p.add(h); err != nil {
 			return p, fmt.Errorf("its header %.50q is %.50q: %w", h.Key, h.Value, err)
@@ -167,36 +167,36 @@ func (c *Command) parse(config *Config) (p parsed, err error) {
 
 // add adds a header of the command. An unknown one with a reserved name is an error: a misspelled expiry must not be ignored.
 func (p *parsed) add(h batch.RecordHeader) error {
-	if message.IsReserved(h.Key) {
+	if record.IsReserved(h.Key) {
 		if slices.Contains(p.seen, h.Key) {
 			return errors.New("the command has this header twice")
 		}
 		p.seen = append(p.seen, h.Key)
 	}
 	switch value := string(h.Value); h.Key {
-	case message.HeaderTopic, message.HeaderSite:
+	case record.HeaderTopic, record.HeaderSite:
 		return nil
-	case message.HeaderReceipt:
+	case record.HeaderReceipt:
 		if !isText(value, maxIDBytes) {
 			return fmt.Errorf("it must be text of at most %d bytes", maxIDBytes)
 		}
 		return nil
-	case message.HeaderDevice:
+	case record.HeaderDevice:
 		if value == "" || !isText(value, maxDeviceBytes) {
 			return fmt.Errorf("it must be a client id of 1 to %d bytes", maxDeviceBytes)
 		}
-	case message.HeaderExpiry:
+	case record.HeaderExpiry:
 		seconds, err := strconv.ParseUint(value, 10, 32)
 		if err != nil || seconds == 0 {
 			return errors.New(`it must be a number of seconds above 0, as text like "60"`)
 		}
 		p.expiry, p.hasExpiry = time.Duration(seconds)*time.Second, true
 		return nil
-	case message.HeaderQoS:
+	case record.HeaderQoS:
 		if value != "0" && value != "1" && value != "2" {
 			return errors.New(`it must be "0", "1" or "2"`)
 		}
-	case message.HeaderRetain:
+	case record.HeaderRetain:
 		isSet, err := strconv.ParseBool(value)
 		if err != nil {
 			return errors.New(`it must be "1" or "0"`)
@@ -206,7 +206,7 @@ func (p *parsed) add(h batch.RecordHeader) error {
 		}
 		p.retain, h.Value = true, []byte("1")
 	default:
-		if message.IsReserved(strings.ToLower(h.Key)) && message.PropertyOf(h.Key) == 0 {
+		if record.IsReserved(strings.ToLower(h.Key)) && record.PropertyOf(h.Key) == 0 {
 			return errors.New("a command has no such header; docs/commands.md lists them, all in lower case")
 		}
 	}

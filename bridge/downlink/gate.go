@@ -8,7 +8,7 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // gate decides which commands one connection gets, and when. It implements mqtt.CommandGate; the connection's lock guards it.
@@ -67,7 +67,7 @@ func (d *Downlink) NewGate(s mqtt.CommandSubscriber) mqtt.CommandGate {
 }
 
 // Admit implements mqtt.CommandGate.
-func (g *gate) Admit(m *message.Message, d fanout.Delivery) mqtt.Admission {
+func (g *gate) Admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	if d.Retained && g.newest.supersedes(m) {
 		return mqtt.Admission{}
 	}
@@ -82,7 +82,7 @@ func (g *gate) noteAdmitted(a mqtt.Admission, d fanout.Delivery) mqtt.Admission 
 	return a
 }
 
-func (g *gate) admit(m *message.Message, d fanout.Delivery) mqtt.Admission {
+func (g *gate) admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	switch isOrdered := !d.Retained && d.Share == nil; {
 	case m.Command == nil && isOrdered:
 		if waited, mustWait := g.followsDropped(m); mustWait {
@@ -101,11 +101,11 @@ func (g *gate) admit(m *message.Message, d fanout.Delivery) mqtt.Admission {
 }
 
 // AdmitRepeat implements mqtt.CommandGate. Repeats are sent in their original order, before all other messages.
-func (g *gate) AdmitRepeat(m *message.Message, d fanout.Delivery) mqtt.Admission {
+func (g *gate) AdmitRepeat(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	return g.noteAdmitted(g.admitRepeat(m, d), d)
 }
 
-func (g *gate) admitRepeat(m *message.Message, d fanout.Delivery) mqtt.Admission {
+func (g *gate) admitRepeat(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	if m.Command == nil {
 		if _, mustWait := g.followsDropped(m); mustWait {
 			return mqtt.Admission{MustWait: true}
@@ -135,7 +135,7 @@ type droppedCommand struct {
 
 // followsDropped reports whether a local message has to wait until the table says that a dropped command is withdrawn. Otherwise
 // another gateway could still repeat the command, from an older state of the session.
-func (g *gate) followsDropped(m *message.Message) (waited time.Duration, mustWait bool) {
+func (g *gate) followsDropped(m *record.Message) (waited time.Duration, mustWait bool) {
 	if len(g.dropped) == 0 {
 		return 0, false
 	}
@@ -149,7 +149,7 @@ func (g *gate) followsDropped(m *message.Message) (waited time.Duration, mustWai
 }
 
 // hasRecord reports whether a message is in a log. One that is not may never be offered again, so it can't wait for long.
-func hasRecord(m *message.Message) bool { return m.Partition.Stream != "" }
+func hasRecord(m *record.Message) bool { return m.Partition.Stream != "" }
 
 // NoteFull implements mqtt.CommandGate.
 func (g *gate) NoteFull() { g.commands, g.messages, g.retained = stall{}, stall{}, stall{} }
@@ -163,7 +163,7 @@ func (g *gate) Close() {
 }
 
 // admitCommand decides on a command from the stream.
-func (g *gate) admitCommand(m *message.Message, d fanout.Delivery, isOrdered bool) mqtt.Admission {
+func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, isOrdered bool) mqtt.Admission {
 	isAddressee := mqtt.IsAddressee(m.Command.Device, g.Client, d.IsExact)
 	if d.IsExact && !isAddressee {
 		return g.skip(m)
@@ -243,7 +243,7 @@ const diskCheckPause = 400 * time.Millisecond
 const claimPause = 500 * time.Millisecond
 
 // getsSettled reports whether an addressee gets a command that has its final state. e is nil if that is forgotten.
-func (g *gate) getsSettled(m *message.Message, e *entry, by receiver) bool {
+func (g *gate) getsSettled(m *record.Message, e *entry, by receiver) bool {
 	switch {
 	case e == nil:
 		return false
@@ -259,7 +259,7 @@ func (g *gate) getsSettled(m *message.Message, e *entry, by receiver) bool {
 }
 
 // admitRetained decides on a retained command for a new subscription. It is delivered whatever its state, as MQTT requires.
-func (g *gate) admitRetained(m *message.Message, d fanout.Delivery) mqtt.Admission {
+func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	if g.d.awaitsDiskCheck() {
 		return g.wait(diskCheckPause)
 	}
@@ -303,7 +303,7 @@ func (g *gate) admitRetained(m *message.Message, d fanout.Delivery) mqtt.Admissi
 }
 
 // admitMessage decides on a local message on a topic that commands may have. p is the subscriber's progress in the commands stream.
-func (g *gate) admitMessage(m *message.Message, d fanout.Delivery, p fanout.Progress) mqtt.Admission {
+func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progress) mqtt.Admission {
 	if hasRecord(m) && g.awaitsVerification(p.Log) {
 		return mqtt.Admission{MustWait: true}
 	}
@@ -365,7 +365,7 @@ func (g *gate) awaitsVerification(log fanout.Log) bool {
 }
 
 // precedes reports whether the site accepted a command before a local message. A message without a record was published just now.
-func precedes(e *entry, m *message.Message) bool {
+func precedes(e *entry, m *record.Message) bool {
 	if !hasRecord(m) {
 		return true
 	}
@@ -375,7 +375,7 @@ func precedes(e *entry, m *message.Message) bool {
 
 // admitOlder admits a local message, unless the client has already acknowledged a newer one of these commands. That happens when a
 // session continues from an earlier state after a crash. The command is not repeated, so the older message would be the last one.
-func (g *gate) admitOlder(m *message.Message, d fanout.Delivery, commands []*entry) mqtt.Admission {
+func (g *gate) admitOlder(m *record.Message, d fanout.Delivery, commands []*entry) mqtt.Admission {
 	first := int64(math.MaxInt64)
 	for _, e := range commands {
 		if barrier, ok := e.barrier.In(m.Partition); !ok || barrier <= m.Offset {
@@ -430,7 +430,7 @@ func (g *gate) overtake(older []*entry) {
 	}
 }
 
-func (g *gate) isOvertakenHere(m *message.Message) bool {
+func (g *gate) isOvertakenHere(m *record.Message) bool {
 	return m.Offset < max(g.allOvertaken, g.overtaken[m.Topic])
 }
 
@@ -444,7 +444,7 @@ const (
 
 // hasLostSuccessor reports whether the subscriber can't get the local message that follows a command: see successor.go.
 func (g *gate) hasLostSuccessor(e *entry) bool {
-	for _, at := range message.ParseBarrier(e.Successor) {
+	for _, at := range record.ParseBarrier(e.Successor) {
 		if p, reads := g.Progress(at.Partition); reads && at.Offset < p.Start {
 			return true
 		}
@@ -455,7 +455,7 @@ func (g *gate) hasLostSuccessor(e *entry) bool {
 // hasGotNewer reports whether the client got a newer message than a command on an earlier connection. A gateway that is cut off from
 // the commands stream doesn't know of the commands that it lacks, so it can't make messages wait for them.
 func (g *gate) hasGotNewer(e *entry, by receiver) bool {
-	for _, at := range message.ParseBarrier(e.Successor) {
+	for _, at := range record.ParseBarrier(e.Successor) {
 		if p, reads := g.Progress(at.Partition); reads && at.Offset < p.Next {
 			return true
 		}
@@ -465,7 +465,7 @@ func (g *gate) hasGotNewer(e *entry, by receiver) bool {
 }
 
 // drop skips a command, and withdraws it if that is up to this client.
-func (g *gate) drop(m *message.Message, d fanout.Delivery, reason string) mqtt.Admission {
+func (g *gate) drop(m *record.Message, d fanout.Delivery, reason string) mqtt.Admission {
 	if mayBeOpen(g.lookUp(m.Offset)) && g.mayReject(m.Topic, m.Command.Device, d) {
 		g.reject(m.Offset, reason)
 	}
@@ -480,7 +480,7 @@ func (g *gate) reject(offset int64, reason string) {
 
 // hasReached reports whether the subscriber was offered all local messages below a barrier. Otherwise it returns for how long it
 // has made no progress.
-func (g *gate) hasReached(barrier message.Barrier) (waited time.Duration, ok bool) {
+func (g *gate) hasReached(barrier record.Barrier) (waited time.Duration, ok bool) {
 	var missing int64
 	isLive := true
 	for _, at := range barrier {
@@ -534,7 +534,7 @@ func mayBeOpen(e *entry, isBooked bool) bool { return !isBooked || e != nil && e
 
 // withLocalExpiry returns a command with its expiry by this gateway's monotonic clock. isKnown is false if it has an expiry, and
 // the site doesn't know the time.
-func (g *gate) withLocalExpiry(m *message.Message) (local *message.Message, isKnown bool) {
+func (g *gate) withLocalExpiry(m *record.Message) (local *record.Message, isKnown bool) {
 	if m.Expires.IsZero() {
 		return m, true
 	}
@@ -544,7 +544,7 @@ func (g *gate) withLocalExpiry(m *message.Message) (local *message.Message, isKn
 }
 
 // claim claims a command, and the next ones on its topic. It returns nil while the table has no room.
-func (g *gate) claim(m *message.Message, d fanout.Delivery, by receiver) *claim {
+func (g *gate) claim(m *record.Message, d fanout.Delivery, by receiver) *claim {
 	if !g.d.hasRoomForNotes() {
 		return nil
 	}
@@ -570,7 +570,7 @@ func (g *gate) release(offset int64) {
 	}
 }
 
-func (g *gate) skip(m *message.Message) mqtt.Admission {
+func (g *gate) skip(m *record.Message) mqtt.Admission {
 	g.release(m.Offset)
 	return mqtt.Admission{}
 }

@@ -8,7 +8,7 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // A standalone gateway holds its stored commands until it knows whether its disk is an old image, or has no uplink.
@@ -29,7 +29,7 @@ func TestStoredCommandsWaitForTheDiskCheck(t *testing.T) {
 			g := d.NewGate(mqtt.CommandSubscriber{Resume: func() {}})
 			defer g.Close()
 			admit := func() mqtt.Admission {
-				return g.Admit(&message.Message{Topic: "valve/set", Command: &message.Command{}}, fanout.Delivery{Retained: true})
+				return g.Admit(&record.Message{Topic: "valve/set", Command: &record.Command{}}, fanout.Delivery{Retained: true})
 			}
 			if !admit().MustWait {
 				t.Errorf("%s: a retained command doesn't wait", name)

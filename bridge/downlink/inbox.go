@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -121,7 +121,7 @@ func (in *Inbox) NoteNamesake() {
 
 // IsForSite reports whether a record upstream concerns this site. In a topic of the site's own, all do.
 func (in *Inbox) IsForSite(r *batch.Record) bool {
-	site, hasSite := header(r, message.HeaderSite)
+	site, hasSite := header(r, record.HeaderSite)
 	return !in.d.c.IsShared || !hasSite || site == in.d.c.Site
 }
 
@@ -133,11 +133,11 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 	}
 	isUnproven := c.Origin.Next <= in.last[c.Origin.Partition].Unproven
 	origin := in.following(c.Origin)
-	topic := message.TopicOf(&c.Record)
+	topic := record.TopicOf(&c.Record)
 	id, wantsReceipts := c.id()
 	var receipt []batch.RecordHeader
 	if wantsReceipts {
-		receipt = append(receipt, textHeader(message.HeaderReceipt, id))
+		receipt = append(receipt, textHeader(record.HeaderReceipt, id))
 	}
 	addFinal := func(key, reason string) error { return in.addNote(ctx, key+quoted(topic), reason, origin, receipt) }
 
@@ -166,9 +166,9 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 		rest := p.expiry - age
 		seconds := (rest + time.Second - 1) / time.Second
 		now = now.Add(rest - seconds*time.Second)
-		p.headers = append(p.headers, textHeader(message.HeaderExpiry, strconv.FormatInt(int64(seconds), 10)))
+		p.headers = append(p.headers, textHeader(record.HeaderExpiry, strconv.FormatInt(int64(seconds), 10)))
 	}
-	headers := append(p.headers, textHeader(message.HeaderCommand, id), textHeader(message.HeaderAfter, in.barrier(topic).String()))
+	headers := append(p.headers, textHeader(record.HeaderCommand, id), textHeader(record.HeaderAfter, in.barrier(topic).String()))
 	return in.add(ctx, &batch.Record{Timestamp: now.UnixMilli(), Key: []byte(topic), Value: c.Value, Headers: append(headers, receipt...)}, origin)
 }
 
@@ -228,7 +228,7 @@ func (in *Inbox) AwaitTime(ctx context.Context) (time.Time, TimeSource, error) {
 const maxBarrier = 128
 
 // barrier returns the barrier of a command that is accepted now. It lacks the partitions that can't be read.
-func (in *Inbox) barrier(topic string) (b message.Barrier) {
+func (in *Inbox) barrier(topic string) (b record.Barrier) {
 	ids := slices.DeleteFunc(in.d.c.Partitions(topic), func(p metadata.PartitionID) bool { return p == commandsPartition })
 	ids = ids[:min(len(ids), maxBarrier)]
 	var refreshing sync.WaitGroup // in parallel, since each takes a round trip, or seconds without a leader
@@ -247,7 +247,7 @@ func (in *Inbox) barrier(topic string) (b message.Barrier) {
 	refreshing.Wait()
 	for _, id := range ids {
 		if offset := *in.watermarks[id]; offset >= 0 {
-			b = append(b, message.Position{Partition: id, Offset: offset})
+			b = append(b, record.Position{Partition: id, Offset: offset})
 		}
 	}
 	return b
@@ -329,7 +329,7 @@ func (in *Inbox) addNote(ctx context.Context, key, text string, o Origin, header
 }
 
 func (in *Inbox) add(ctx context.Context, r *batch.Record, o Origin) error {
-	r.Headers = append(r.Headers, textHeader(message.HeaderSite, in.d.c.Site), o.header())
+	r.Headers = append(r.Headers, textHeader(record.HeaderSite, in.d.c.Site), o.header())
 	in.last[o.Partition] = o
 	delete(in.skipped, o.Partition)
 	if in.open.Count() > 0 && in.open.Size()+batch.SizeAlone(r) > stepBytes {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 )
 
@@ -102,7 +102,7 @@ func (x *index) set(offset int64, e *entry) {
 	if e == nil || e.StoredAt == 0 {
 		return
 	}
-	e.barrier = message.ParseBarrier(e.After)
+	e.barrier = record.ParseBarrier(e.After)
 	all := x.byTopic[e.Topic]
 	x.topics[offset], x.byTopic[e.Topic] = e.Topic, slices.Insert(all, firstFrom(all, offset), e)
 	if e.isOpen() && !e.Retain {

@@ -17,7 +17,7 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -605,7 +605,7 @@ func (l *ledger) book(r *batch.Record) bool {
 		return false
 	}
 	key, text := string(r.Key), string(r.Value)
-	id, _ := header(r, message.HeaderReceipt)
+	id, _ := header(r, record.HeaderReceipt)
 	switch {
 	case key == keySkipped, l.find(r.Offset) != nil: // a write has failed between the entry and the checkpoint
 	case key == keyGap:
@@ -639,7 +639,7 @@ func (l *ledger) book(r *batch.Record) bool {
 
 // bookCommand makes the entry of a command that may be delivered. It returns false if that has to wait for room.
 func (l *ledger) bookCommand(r *batch.Record, id string) bool {
-	m := message.FromRecord(commandsPartition, r, string(r.Key))
+	m := record.FromRecord(commandsPartition, r, string(r.Key))
 	e := &entry{offset: r.Offset, ID: id, Topic: m.Topic, QoS: m.QoS, Retain: m.Retain, IsEmpty: m.Retain && len(m.Payload) == 0, BytesThen: l.Bytes, State: Pending}
 	if !m.Expires.IsZero() {
 		e.Expires = m.Expires.UnixMilli()
@@ -795,7 +795,7 @@ func (l *ledger) startAnswer(ctx context.Context) {
 }
 
 // answer calls Config.Answer. m is nil if the request's record is lost.
-func (d *Downlink) answer(ctx context.Context, m *message.Message) ([]byte, error) {
+func (d *Downlink) answer(ctx context.Context, m *record.Message) ([]byte, error) {
 	switch {
 	case m == nil:
 		return nil, errors.New("the site has lost it")

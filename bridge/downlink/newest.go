@@ -1,7 +1,7 @@
 package downlink
 
 import (
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
@@ -21,10 +21,10 @@ type newestMessages struct {
 type place struct {
 	partition metadata.PartitionID // zero for a message without a record
 	offset    int64
-	barrier   message.Barrier // of a command
+	barrier   record.Barrier // of a command
 }
 
-func (n *newestMessages) note(m *message.Message) {
+func (n *newestMessages) note(m *record.Message) {
 	_, isKnown := n.byTopic[m.Topic]
 	hasRoom := len(n.byTopic) < maxNewestTopics && len(m.Topic) <= MaxTopicBytes
 	if !isKnown && !hasRoom {
@@ -42,7 +42,7 @@ func (n *newestMessages) note(m *message.Message) {
 
 // supersedes reports whether the connection has got a message that is newer than m. Two local messages are left to
 // MQTT's rules.
-func (n *newestMessages) supersedes(m *message.Message) bool {
+func (n *newestMessages) supersedes(m *record.Message) bool {
 	got, ok := n.byTopic[m.Topic]
 	switch {
 	case !ok:
@@ -58,7 +58,7 @@ func (n *newestMessages) supersedes(m *message.Message) bool {
 }
 
 // isLocalBefore reports whether the connection's last message on a command's topic is an older local one.
-func (n *newestMessages) isLocalBefore(command *message.Message) bool {
+func (n *newestMessages) isLocalBefore(command *record.Message) bool {
 	got := n.byTopic[command.Topic]
 	barrier, ok := command.Command.After.In(got.partition)
 	return ok && got.offset < barrier

@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -105,7 +105,7 @@ func (d *Downlink) appendReceipts(ctx context.Context, receipts []Receipt) error
 		}
 		now := time.Now()
 		r := batch.Record{Timestamp: now.UnixMilli(), Key: []byte(ReceiptKey(x.Site, x.ID)), Value: value,
-			Headers: []batch.RecordHeader{textHeader(message.HeaderReceipt, x.ID), textHeader(message.HeaderSite, x.Site)}}
+			Headers: []batch.RecordHeader{textHeader(record.HeaderReceipt, x.ID), textHeader(record.HeaderSite, x.Site)}}
 		if mark := d.c.ClockMark(nil, now); len(mark) > 0 {
 			r.Headers = append(r.Headers, batch.RecordHeader{Key: batch.HeaderClock, Value: mark})
 		}

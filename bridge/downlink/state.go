@@ -9,7 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/mqtt"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // TableName and TableBytes are the name and the size of Config.Table.
@@ -127,7 +127,7 @@ type entry struct {
 	Reported State `msgpack:"rp,omitempty"`
 
 	offset  int64
-	barrier message.Barrier
+	barrier record.Barrier
 }
 
 // decodeEntry returns nil if value is empty or damaged.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -27,7 +27,7 @@ const (
 type search struct {
 	from    map[metadata.PartitionID]int64 // and after the search, where the next one begins
 	byTopic map[string][]searched
-	found   map[*tracked]message.Position
+	found   map[*tracked]record.Position
 
 	retained map[string]searched // the newest retained command of each topic
 	replaced []*tracked
@@ -36,7 +36,7 @@ type search struct {
 // searched is a command that the search is for. The search must not use its entry, which the ledger changes meanwhile.
 type searched struct {
 	entry   *tracked
-	barrier message.Barrier
+	barrier record.Barrier
 }
 
 // startSearch begins a search, unless one is under way or no command needs it.
@@ -44,7 +44,7 @@ func (l *ledger) startSearch(ctx context.Context) {
 	if l.isSearching {
 		return
 	}
-	s := &search{from: map[metadata.PartitionID]int64{}, byTopic: map[string][]searched{}, found: map[*tracked]message.Position{},
+	s := &search{from: map[metadata.PartitionID]int64{}, byTopic: map[string][]searched{}, found: map[*tracked]record.Position{},
 		retained: map[string]searched{}}
 	for _, e := range l.entries {
 		if !e.needsSearch() {
@@ -68,7 +68,7 @@ func (l *ledger) startSearch(ctx context.Context) {
 			l.isSearching, l.searchedAt, l.searchedTo = false, time.Now(), s.from
 			for e, at := range s.found {
 				if e.isOpen() {
-					e.Successor = message.Barrier{at}.String()
+					e.Successor = record.Barrier{at}.String()
 					l.save(e)
 				}
 			}
@@ -92,7 +92,7 @@ func (e *entry) needsSearch() bool {
 func (s *search) add(e *tracked, searchedTo map[metadata.PartitionID]int64) {
 	isNew := e.barrier == nil
 	if isNew {
-		e.barrier = message.ParseBarrier(e.After)
+		e.barrier = record.ParseBarrier(e.After)
 	}
 	if e.Successor == "" {
 		s.byTopic[e.Topic] = append(s.byTopic[e.Topic], searched{e, e.barrier})
@@ -128,13 +128,13 @@ func (s *search) read(ctx context.Context, d *Downlink, p metadata.PartitionID) 
 
 // visit makes a record the successor of the commands on its topic that precede it. Sessions don't keep messages at QoS 0 anyway.
 func (s *search) visit(p metadata.PartitionID, r *batch.Record) {
-	topic := message.UnsafeString(message.TopicBytes(r))
+	topic := record.UnsafeString(record.TopicBytes(r))
 	if c, ok := s.retained[topic]; ok && c.isReplacedBy(p, r) {
 		s.replaced = append(s.replaced, c.entry)
 		delete(s.retained, topic)
 	}
 	commands := s.byTopic[topic]
-	if len(commands) == 0 || message.IsUnconfirmed(r) || message.IsCopy(r) {
+	if len(commands) == 0 || record.IsUnconfirmed(r) || record.IsCopy(r) {
 		return
 	}
 	for ; len(commands) > 0; commands = commands[1:] {
@@ -143,15 +143,15 @@ func (s *search) visit(p metadata.PartitionID, r *batch.Record) {
 			break
 		}
 		if ok {
-			s.found[commands[0].entry] = message.Position{Partition: p, Offset: r.Offset}
+			s.found[commands[0].entry] = record.Position{Partition: p, Offset: r.Offset}
 		}
 	}
-	s.byTopic[message.TopicOf(r)] = commands
+	s.byTopic[record.TopicOf(r)] = commands
 }
 
 // isReplacedBy reports whether a record on the topic of a retained command is a newer retained message.
 func (c searched) isReplacedBy(p metadata.PartitionID, r *batch.Record) bool {
 	barrier, ok := c.barrier.In(p)
 	isNewer := ok && barrier <= r.Offset
-	return isNewer && message.IsRetained(r) && !message.IsCopy(r)
+	return isNewer && record.IsRetained(r) && !record.IsCopy(r)
 }

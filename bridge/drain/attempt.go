@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/segstore/batch"
 )
 
@@ -47,7 +47,7 @@ type flight struct {
 	bytes      int
 	alone      bool // nothing else was in flight when it was sent
 	sentAt     time.Time
-	stamps     shape.Stamps
+	stamps     rebatch.Stamps
 	stampedAt  int64         // as in readyPiece
 	clockAhead time.Duration // as in readyPiece
 	memory     *chunk

@@ -113,7 +113,7 @@ func TestLegacyRecord(t *testing.T) {
 		t.Fatal(err)
 	}
 	to, deleted := Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1}}, Target{Cluster: "c", Topic: "t", TopicID: [16]byte{2}}
-	want := record{Version: recordVersion,
+	want := checkpoint{Version: recordVersion,
 		Live:  flowRecord{From: 30, Cursor: Cursor{Position: 35, Base: 30, Target: to, Producer: 7, Seed: 8, InDoubt: true, LogEpoch: 3}},
 		Older: []flowRecord{{From: 20, End: 30, Cursor: Cursor{Position: 22, Base: 20, Target: to, Producer: 5, Seed: 6, LogEpoch: 2}}},
 		Drained: []flowRecord{{From: 5, End: 20,
@@ -134,7 +134,7 @@ func TestRecordFits(t *testing.T) {
 		Target: Target{Cluster: strings.Repeat("c", 64), Topic: strings.Repeat("t", 249), Partition: math.MaxInt32},
 	}
 	tally := Tally{most, most}
-	r := record{Version: recordVersion, Paused: true, Counts: Tallies{tally, tally, tally, tally, tally},
+	r := checkpoint{Version: recordVersion, Paused: true, Counts: Tallies{tally, tally, tally, tally, tally},
 		Live: flowRecord{most, 2 * most, c}, Older: slices.Repeat([]flowRecord{{most, 2 * most, c}}, rangesMax),
 		Drained: slices.Repeat([]flowRecord{{most, 2 * most, c}}, DrainedMax)}
 	r.Fork, r.Proof = &fork{At: most, Flows: r.Drained}, proof{From: most, To: most, Epoch: math.MaxInt32, Producer: most}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -63,7 +63,7 @@ type Config struct {
 
 	Order   Order                      // the zero value is strict
 	Limiter *pace.Limiter              // limits the rate; nil: no limit
-	Shaper  *shape.Shaper              // makes the pieces; nil: one that corrects no times
+	Shaper  *rebatch.Shaper            // makes the pieces; nil: one that corrects no times
 	Site    string                     // for the ids of records, see Traits.Identified
 	LaneOf  func(stream string) string // the stream's lane at the Limiter; nil: all streams share one
 

@@ -12,9 +12,9 @@ import (
 
 // storedRecord is a record as it is stored. It is written every second, so its ranges are compact.
 type storedRecord struct {
-	record  `msgpack:",inline"`
-	Pending []storedRange `msgpack:"todo,omitempty"` // Older
-	Done    []storedRange `msgpack:"done,omitempty"` // Drained
+	checkpoint `msgpack:",inline"`
+	Pending    []storedRange `msgpack:"todo,omitempty"` // Older
+	Done       []storedRange `msgpack:"done,omitempty"` // Drained
 }
 
 // storedRange is the stored form of a range. Its offsets count from From.
@@ -63,8 +63,8 @@ func unpackRanges(stored []storedRange, live Target) (all []flowRecord) {
 
 // encode returns the stored form. If that is too large, it leaves out the fork, and then the oldest drained ranges: the drain would
 // stop if the record were rejected. That takes many targets with long names.
-func (r *record) encode() []byte {
-	s := storedRecord{record: *r, Pending: packRanges(r.Older, r.Live.Target), Done: packRanges(r.Drained, r.Live.Target)}
+func (r *checkpoint) encode() []byte {
+	s := storedRecord{checkpoint: *r, Pending: packRanges(r.Older, r.Live.Target), Done: packRanges(r.Drained, r.Live.Target)}
 	for {
 		var b bytes.Buffer
 		encoder := msgpack.NewEncoder(&b)
@@ -85,15 +85,15 @@ func (r *record) encode() []byte {
 	}
 }
 
-func decodeRecord(b []byte) (record, error) {
+func decodeRecord(b []byte) (checkpoint, error) {
 	var v struct {
 		Version uint8 `msgpack:"v"`
 	}
 	if err := msgpack.Unmarshal(b, &v); err != nil {
-		return record{}, fmt.Errorf("stored cursor can't be read: %w", err)
+		return checkpoint{}, fmt.Errorf("stored cursor can't be read: %w", err)
 	}
 	if v.Version != recordVersion && v.Version != legacyRecordVersion {
-		return record{}, fmt.Errorf("stored cursor has version %d, this program knows only %d and %d: drain with the version of Cistern that wrote it",
+		return checkpoint{}, fmt.Errorf("stored cursor has version %d, this program knows only %d and %d: drain with the version of Cistern that wrote it",
 			v.Version, legacyRecordVersion, recordVersion)
 	}
 	var s struct {
@@ -101,9 +101,9 @@ func decodeRecord(b []byte) (record, error) {
 		legacyRanges `msgpack:",inline"`
 	}
 	if err := msgpack.Unmarshal(b, &s); err != nil {
-		return record{}, fmt.Errorf("stored cursor can't be read: %w", err)
+		return checkpoint{}, fmt.Errorf("stored cursor can't be read: %w", err)
 	}
-	r := s.record
+	r := s.checkpoint
 	r.Older, r.Drained = unpackRanges(s.Pending, r.Live.Target), unpackRanges(s.Done, r.Live.Target)
 	if v.Version == legacyRecordVersion {
 		r.Version, r.Older, r.Drained = recordVersion, s.LegacyOlder, s.unpackDrained(r.Live.Target)

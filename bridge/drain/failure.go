@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -197,8 +197,8 @@ func (a *attempt) quarantineRecords(f *flight, cause error) error {
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
-	var plain *shape.Shaper // nil: it does not change the records
-	refused, err := plain.Next(raw, nil, shape.Options{From: f.first(), RecordsMax: int32(f.records())})
+	var plain *rebatch.Shaper // nil: it does not change the records
+	refused, err := plain.Next(raw, nil, rebatch.Options{From: f.first(), RecordsMax: int32(f.records())})
 	if err != nil {
 		return &Error{Kind: Denied, Err: fmt.Errorf("taking refused records out of their batch: %w", err)}
 	}

@@ -12,8 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	shape "cistern/bridge/drain/rebatch"
-	message "cistern/bridge/record"
+	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -271,7 +271,7 @@ func TestSizeGrows(t *testing.T) {
 func (d *delivery) checkTimes(t *testing.T, own map[int64]int64) (replaced int) {
 	t.Helper()
 	for _, r := range d.records {
-		i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == message.HeaderTime })
+		i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == record.HeaderTime })
 		if i < 0 && r.Timestamp != own[r.Offset] {
 			t.Fatalf("record %d has time %d, its own was %d", r.Offset, r.Timestamp, own[r.Offset])
 		}
@@ -358,7 +358,7 @@ func TestUnsetClock(t *testing.T) {
 				t.Fatal(err)
 			}
 			c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: 7 * 24 * time.Hour}}}}
-			c.Shaper = shape.New(shape.Config{BootAt: func(string) (int64, bool) { return booted, known }})
+			c.Shaper = rebatch.New(rebatch.Config{BootAt: func(string) (int64, bool) { return booted, known }})
 			b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Tenure{}, c)
 			d := b.deliver(t, func([]byte) error { return nil })
 			want := map[bool]int64{true: booted + 1000, false: booted + time.Hour.Milliseconds()}[known]

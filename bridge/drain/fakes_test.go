@@ -170,7 +170,7 @@ func (f *fakeState) PutSync(key string, v []byte) error {
 	return nil
 }
 
-func (f *fakeState) record(t *testing.T) record {
+func (f *fakeState) record(t *testing.T) checkpoint {
 	t.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()

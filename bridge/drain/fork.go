@@ -23,7 +23,7 @@ type fork struct {
 
 // forkOf returns the fork of a tenure that has just begun. former is the record before, and end the offset behind the last
 // record of its live flow's tenure. forkOf returns nil if the live flow also has records of other tenures.
-func (r *record) forkOf(former *record, end int64, log Log) *fork {
+func (r *checkpoint) forkOf(former *checkpoint, end int64, log Log) *fork {
 	k := &fork{At: r.Live.From, Seeds: former.Seeds, Abandoned: r.Counts.Abandoned}
 	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
 		return nil
@@ -39,12 +39,12 @@ func (r *record) forkOf(former *record, end int64, log Log) *fork {
 }
 
 // isUnused reports whether the live flow's tenure has a fork, and has neither sent nor given up a record.
-func (r *record) isUnused() bool {
+func (r *checkpoint) isUnused() bool {
 	return r.Fork != nil && r.Live.From == r.Fork.At && r.Live.reached() == r.Fork.At && !r.Live.InDoubt
 }
 
 // ranges returns the drained and undrained ranges, oldest first.
-func (r *record) ranges() []flowRecord {
+func (r *checkpoint) ranges() []flowRecord {
 	all := slices.Concat(r.Drained, r.Older)
 	slices.SortFunc(all, flowRecord.compare)
 	return all
@@ -52,7 +52,7 @@ func (r *record) ranges() []flowRecord {
 
 // undoTenure makes the flow before the fork the live one again, if log has records of earlier tenures behind the fork. It also
 // does so if log ends before the fork of an unused tenure, since the record has room for only one fork.
-func (r *record) undoTenure(log Log) {
+func (r *checkpoint) undoTenure(log Log) {
 	k := r.Fork
 	if k == nil {
 		return

@@ -92,7 +92,7 @@ func TestReplacedTenure(t *testing.T) {
 func TestForkAfterNewProducerID(t *testing.T) {
 	for _, isReplaced := range []bool{false, true} {
 		whole := newFakeLog(t, 0, 6)
-		r := &record{Live: flowRecord{Cursor: NewCursor(0)}}
+		r := &checkpoint{Live: flowRecord{Cursor: NewCursor(0)}}
 		r.begin(Tenure{Seed: 7}, whole)
 		r.Live.Begin(time.Now(), Target{Topic: "t"}, 0)
 		r.Live.Position = 60

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/lease"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
@@ -456,7 +456,7 @@ func (l *lookup) recordAt(ctx context.Context, offset int64) (r batch.Record, ok
 		return r, false
 	}
 	l.d.cfg.Shaper.Correct(stored)
-	single, err := l.d.cfg.Shaper.Next(stored, nil, shape.Options{From: offset, RecordsMax: 1, Uncompressed: true})
+	single, err := l.d.cfg.Shaper.Next(stored, nil, rebatch.Options{From: offset, RecordsMax: 1, Uncompressed: true})
 	if err != nil {
 		return r, false
 	}

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/segstore/batch"
 )
 
@@ -52,14 +52,14 @@ func (s *sizing) restart() { s.ramp = restartBytes }
 
 // noteAcked doubles the limit that restart has set.
 func (s *sizing) noteAcked() {
-	if s.ramp *= 2; s.ramp >= shape.MergedBytesMax {
+	if s.ramp *= 2; s.ramp >= rebatch.MergedBytesMax {
 		s.ramp = 0
 	}
 }
 
 // merge returns the limits for merging the next piece. maxBytes is upstream's limit for a batch, or 0.
-func (a *attempt) merge(maxBytes int) shape.Merge {
-	m := shape.Merge{Bytes: shape.MergedBytesMax, LargeBytes: LargeBytes}
+func (a *attempt) merge(maxBytes int) rebatch.Merge {
+	m := rebatch.Merge{Bytes: rebatch.MergedBytesMax, LargeBytes: LargeBytes}
 	perRoundTrip := time.Duration(InFlightMax)
 	if a.traits.Serial {
 		perRoundTrip = 1
@@ -71,7 +71,7 @@ func (a *attempt) merge(maxBytes int) shape.Merge {
 	}
 	preferred := lower(a.traits.PreferredBytes, a.d.cfg.Limiter.PreferredBytes(cappedRoundTrip/perRoundTrip))
 	if sent := lower(preferred, maxBytes-maxBytes/marginShare); sent > 0 {
-		m.Bytes = int(min(float64(sent)*ratio, shape.MergedBytesMax))
+		m.Bytes = int(min(float64(sent)*ratio, rebatch.MergedBytesMax))
 	}
 	m.Bytes = lower(m.Bytes, a.sizing.ramp)
 	if a.sizing.unmerged > 0 {
@@ -95,7 +95,7 @@ func (a *attempt) mayLeavePartial() bool {
 
 // accumulate reports whether a piece that is not full has to wait for more records, and begins that wait. span has its
 // batches, which reach the end of the log. The wait holds no memory: the log is read again.
-func (a *attempt) accumulate(span shape.Span, m shape.Merge) bool {
+func (a *attempt) accumulate(span rebatch.Span, m rebatch.Merge) bool {
 	if linger := a.d.cfg.Linger; linger > 0 && a.lingerUntil.IsZero() {
 		a.lingerUntil = time.Now().Add(linger)
 	}
@@ -132,7 +132,7 @@ type cuts []cut
 
 type cut struct {
 	end   int64 // the offset behind the piece
-	merge shape.Merge
+	merge rebatch.Merge
 }
 
 // containing returns the piece that has an offset. Earlier offsets count as part of the first one.
@@ -146,7 +146,7 @@ func (c cuts) containing(offset int64) (cut, bool) {
 }
 
 // add adds a piece, unless its records were sent before.
-func (c *cuts) add(end int64, m shape.Merge) {
+func (c *cuts) add(end int64, m rebatch.Merge) {
 	if _, sent := c.containing(end - 1); !sent {
 		*c = append(*c, cut{end, m})
 	}

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -89,7 +89,7 @@ func (br *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 		}
 		own := strconv.FormatInt(r.Timestamp, 10)
 		for _, header := range r.Headers {
-			if header.Key == message.HeaderTime {
+			if header.Key == record.HeaderTime {
 				own = string(header.Value)
 			}
 		}

@@ -132,8 +132,8 @@ func (p *partition) load() error {
 }
 
 // record returns the record to store. The caller holds p.mu.
-func (p *partition) record() *record {
-	r := &record{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, Proof: p.proof, Doubted: p.doubted}
+func (p *partition) record() *checkpoint {
+	r := &checkpoint{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, Proof: p.proof, Doubted: p.doubted}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}

@@ -6,20 +6,20 @@ import (
 	"math"
 	"time"
 
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/segstore/batch"
 )
 
 // readyPiece is the next piece to send.
 type readyPiece struct {
 	bytes      []byte
-	header     batch.Header // of bytes
-	stored     batch.Header // of the first stored batch that it is made of
-	oldest     int64        // the lowest MaxTimestamp of its stored batches, as they are sent
-	merge      shape.Merge  // that it was made with
-	full       bool         // it could not have taken more records
-	used       int          // number of bytes of the chunk that no later piece needs
-	stamps     shape.Stamps
+	header     batch.Header  // of bytes
+	stored     batch.Header  // of the first stored batch that it is made of
+	oldest     int64         // the lowest MaxTimestamp of its stored batches, as they are sent
+	merge      rebatch.Merge // that it was made with
+	full       bool          // it could not have taken more records
+	used       int           // number of bytes of the chunk that no later piece needs
+	stamps     rebatch.Stamps
 	stampedAt  int64         // the timestamp of its retimed records
 	madeAt     time.Time     // by Config.Now
 	clockAhead time.Duration // Traits.ClockAhead when it was made
@@ -37,7 +37,7 @@ func (a *attempt) isLate() bool {
 }
 
 // keptTimes returns the timestamps that records keep now.
-func (a *attempt) keptTimes() shape.Times { return a.timeLimits.kept(a.centreTime(), &a.traits) }
+func (a *attempt) keptTimes() rebatch.Times { return a.timeLimits.kept(a.centreTime(), &a.traits) }
 
 // errReadAgain has prepare read the log again.
 var errReadAgain = errors.New("the log has to be read again")
@@ -74,7 +74,7 @@ func (a *attempt) tryPrepare() (bool, error) {
 }
 
 // options returns the options for the next piece.
-func (a *attempt) options() shape.Options {
+func (a *attempt) options() rebatch.Options {
 	o := a.bounds()
 	o.Flow, o.Identified, o.Envelope = a.name, a.traits.Identified, a.d.cfg.Envelope
 	o.Codecs, o.Uncompressed = a.traits.Codecs, a.traits.Unbatched
@@ -85,8 +85,8 @@ func (a *attempt) options() shape.Options {
 
 // bounds returns the options that decide where the next piece begins and ends. It ends with the flow, before the
 // suspects, behind them, and where it ended when it was last sent.
-func (a *attempt) bounds() shape.Options {
-	o := shape.Options{From: a.next, BytesMax: lower(a.traits.BytesMax, a.limits.size())}
+func (a *attempt) bounds() rebatch.Options {
+	o := rebatch.Options{From: a.next, BytesMax: lower(a.traits.BytesMax, a.limits.size())}
 	end := a.end
 	if sent, ok := a.unacked.containing(a.next); ok {
 		end, o.Merge = min(end, sent.end), sent.merge
@@ -144,7 +144,7 @@ func (a *attempt) shape(h *batch.Header) (bool, error) {
 }
 
 // build makes a piece of the batches at the start of run.
-func (a *attempt) build(run []byte, o shape.Options) (shape.Piece, error) {
+func (a *attempt) build(run []byte, o rebatch.Options) (rebatch.Piece, error) {
 	scratch := a.d.pool.get()
 	piece, err := a.d.cfg.Shaper.Next(run, scratch, o)
 	if err == nil && piece.Header.Count == 1 && o.BytesMax != a.traits.BytesMax {
@@ -166,7 +166,7 @@ func (a *attempt) centreTime() time.Time { return a.d.cfg.Now().Add(-a.traits.Cl
 
 // checkPiece returns an error if a piece lacks records of run, or if Used does not match its end. Otherwise an error in
 // package shape could lose records. oldest is the lowest MaxTimestamp of the piece's stored batches, as they are sent.
-func checkPiece(p *shape.Piece, run []byte, o *shape.Options) (oldest int64, err error) {
+func checkPiece(p *rebatch.Piece, run []byte, o *rebatch.Options) (oldest int64, err error) {
 	from, used, end := o.From, 0, p.Header.NextOffset()
 	oldest = math.MaxInt64
 	for next := from; next < end; {
@@ -206,7 +206,7 @@ func (a *attempt) handleDamage(err error) (bool, error) {
 	if len(a.flights) > 0 {
 		return false, nil
 	}
-	if _, ok := errors.AsType[*shape.DamageError](err); !ok {
+	if _, ok := errors.AsType[*rebatch.DamageError](err); !ok {
 		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the one at offset %d: %w", a.next, err)}
 	}
 	return false, a.quarantineBatch(err)

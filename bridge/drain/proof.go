@@ -64,7 +64,7 @@ func (f *flow) assertProducer(first, next int64) {
 }
 
 // assertValid checks that the next drainer will accept a record. p.mu is not held: the partition takes it while it panics.
-func (p *partition) assertValid(r *record) {
+func (p *partition) assertValid(r *checkpoint) {
 	if err := r.validate(); err != nil {
 		invariant.Cursor.Violated("%s: %v", p.id, err)
 	}

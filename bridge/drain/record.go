@@ -24,8 +24,8 @@ const (
 	rangesMax = FlowsMax + DrainedMax
 )
 
-// record is the stored state of a partition's drain. It has all flows, so that one write can split a flow.
-type record struct {
+// checkpoint is the stored state of a partition's drain. It has all flows, so that one write can split a flow.
+type checkpoint struct {
 	Version uint8   `msgpack:"v"`
 	Seeds   seeds   `msgpack:",inline"`
 	Paused  bool    `msgpack:"paused,omitempty"`
@@ -99,13 +99,13 @@ func StateKey(p metadata.PartitionID) string {
 	return fmt.Sprintf("drain/%s/%d", p.Stream, p.Partition)
 }
 
-func newRecord(start int64) record {
-	return record{Version: recordVersion, Live: flowRecord{From: start, Cursor: NewCursor(start)}}
+func newRecord(start int64) checkpoint {
+	return checkpoint{Version: recordVersion, Live: flowRecord{From: start, Cursor: NewCursor(start)}}
 }
 
 // validate returns an error if the record is invalid. Flows must be in the order of their offsets, and must not
 // overlap.
-func (r *record) validate() error {
+func (r *checkpoint) validate() error {
 	behind := int64(0)
 	for _, f := range r.Older {
 		if err := f.validate(); err != nil {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/gossip/metadata"
 )
 
@@ -31,7 +31,7 @@ func (a *attempt) countRetimed(f *flight) {
 
 // delayedRecords returns the number of records in a piece for which the time of arrival is no substitute for their own.
 func (a *attempt) delayedRecords(f *flight) int64 {
-	hasWaited := f.header.MaxTimestamp < a.centreTime().Add(-shape.DelayedAfter).UnixMilli() // perhaps after it was made
+	hasWaited := f.header.MaxTimestamp < a.centreTime().Add(-rebatch.DelayedAfter).UnixMilli() // perhaps after it was made
 	if hasWaited || a.d.cfg.IsReplay {
 		return f.records()
 	}

@@ -49,7 +49,7 @@ const (
 
 // begin starts a new live flow for the tenure, and reports whether it did. Within a tenure the flow stays the
 // same, even if the drain moves to another gateway.
-func (r *record) begin(t Tenure, log Log) bool {
+func (r *checkpoint) begin(t Tenure, log Log) bool {
 	isPartialCopy := t.Epoch == EpochForeign && r.Live.From > log.EndOffset() // of an orphaned log whose original is lost
 	isSameTenure := r.Live.LogEpoch == t.Epoch && !t.Alone && !isPartialCopy
 	if t.Epoch == EpochStored || isSameTenure {
@@ -96,11 +96,11 @@ func (r *record) begin(t Tenure, log Log) bool {
 }
 
 // lacksProducer reports whether the log's records have no producer id yet: no tenure has begun since they were stored.
-func (r *record) lacksProducer() bool { return r.Live.LogEpoch < 0 && !r.Live.IsOpened() }
+func (r *checkpoint) lacksProducer() bool { return r.Live.LogEpoch < 0 && !r.Live.IsOpened() }
 
 // assignProducer gives records without a producer id one, and returns false if there are none. The id
 // depends on the last batch. So copies of a card get the same id, unless records were added since.
-func (r *record) assignProducer(folder string, log Log) bool {
+func (r *checkpoint) assignProducer(folder string, log Log) bool {
 	p, begin, end := log.Partition(), max(r.Live.Position, log.StartOffset()), log.HighWatermark()
 	if begin >= end {
 		return false
@@ -121,7 +121,7 @@ func (r *record) assignProducer(folder string, log Log) bool {
 
 // splitByEpoch splits the new live flow by leader epochs. The records of earlier epochs become ranges, and the
 // live flow keeps the tenure's records.
-func (r *record) splitByEpoch(tenure int32, log Log) {
+func (r *checkpoint) splitByEpoch(tenure int32, log Log) {
 	from := r.Live.From
 	older := r.Older
 	for end, epoch := log.EndOffset(), tenure; ; {
@@ -145,7 +145,7 @@ func (r *record) splitByEpoch(tenure int32, log Log) {
 }
 
 // endOf returns the offset behind the last record that the log has of the live flow's tenure.
-func (r *record) endOf(log Log) int64 {
+func (r *checkpoint) endOf(log Log) int64 {
 	switch {
 	case r.Live.LogEpoch < 0 && r.Live.IsOpened(): // the epoch of the sent records is not known
 		return log.EndOffset()
@@ -159,7 +159,7 @@ func (r *record) endOf(log Log) int64 {
 // removeMissing removes offsets that the log does not have any more. Records from end on were truncated after an
 // election, or lost by flash. If they are at the centre, they count as abandoned. Records below start were
 // deleted by retention.
-func (r *record) removeMissing(end, start int64) {
+func (r *checkpoint) removeMissing(end, start int64) {
 	for _, f := range append(r.Older[:len(r.Older):len(r.Older)], r.Live) {
 		if n := f.Position - max(end, f.From); n > 0 && f.IsOpened() {
 			r.Counts.Abandoned.add(oneRange(n), 1)
@@ -188,7 +188,7 @@ func (r *record) removeMissing(end, start int64) {
 
 // add adds a range that is not drained yet, and returns false if there is no room. To make room it merges
 // the two newest neighbours that were never sent. That changes their producer id, and older disk images are least likely to have them.
-func (r *record) add(f flowRecord) bool {
+func (r *checkpoint) add(f flowRecord) bool {
 	all := slices.Clone(r.Older)
 	at, _ := slices.BinarySearchFunc(all, f, flowRecord.compare)
 	all = slices.Insert(all, at, f)
@@ -208,7 +208,7 @@ func (r *record) add(f flowRecord) bool {
 
 // remember adds a range to the drained ones. If there are too many, it merges two neighbors, and only the newer one keeps its
 // producer id. If no two can be merged, it drops the oldest range.
-func (r *record) remember(f flowRecord) {
+func (r *checkpoint) remember(f flowRecord) {
 	if f.From >= f.End {
 		return
 	}
@@ -227,7 +227,7 @@ func (r *record) remember(f flowRecord) {
 
 // smallestPair returns the index of the first of two drained neighbors that can be merged, or -1. It chooses those with the fewest
 // records, since all of them are sent again if upstream loses any.
-func (r *record) smallestPair(drained []flowRecord) int {
+func (r *checkpoint) smallestPair(drained []flowRecord) int {
 	best, fewest := -1, int64(math.MaxInt64)
 	for i := range len(drained) - 1 {
 		a, b := &drained[i], &drained[i+1]

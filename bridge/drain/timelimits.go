@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 )
 
 const (
@@ -50,11 +50,11 @@ type timeRejection struct {
 func (t *Times) limits() TimeLimits { return TimeLimits{Age: t.AgeMax, Ahead: t.AheadMax} }
 
 // kept returns the timestamps that records keep. now is upstream's time.
-func (l *timeLimits) kept(now time.Time, traits *Traits) shape.Times {
+func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dropOutdated(traits)
-	t := shape.Times{Now: now.UnixMilli(), Newest: math.MaxInt64, Inspect: l.inspect}
+	t := rebatch.Times{Now: now.UnixMilli(), Newest: math.MaxInt64, Inspect: l.inspect}
 	if age := lower(traits.Times.AgeMax, l.Age); age > 0 {
 		t.Oldest = now.Add(-age).UnixMilli()
 	}

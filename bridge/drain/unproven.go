@@ -145,7 +145,7 @@ func (d *doubted) with(later *doubted) *doubted {
 //
 // The previous site has the acknowledged records at the same offsets. It sends them with the same producer ids if its cursor
 // already had their tenure; the ids of later tenures are derived on both sides, from seeds that may differ.
-func (r *record) doubtsOf(log Log, acked int64) *doubted {
+func (r *checkpoint) doubtsOf(log Log, acked int64) *doubted {
 	d := &doubted{To: log.EndOffset()}
 	switch {
 	case strings.Contains(log.Partition().Stream, metadata.ParkedPrefix):

@@ -13,7 +13,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/drain"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -146,7 +146,7 @@ func (in *incoming) each(do func(r *batch.Record, p metadata.PartitionID, from b
 			p.Partition = metadata.PartitionFor(r.Key, in.stream.Partitions)
 		}
 		from := fmt.Appendf(nil, "%s/%s/%d/%s", in.Origin.Site, in.Chunk.Partition, r.Offset, in.Origin.Gateway)
-		return do(r, p, batch.RecordHeader{Key: message.HeaderImported, Value: from})
+		return do(r, p, batch.RecordHeader{Key: record.HeaderImported, Value: from})
 	})
 }
 

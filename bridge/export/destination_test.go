@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -59,7 +59,7 @@ func storedByKey(t *testing.T, a *Destination, stream string) map[string][]strin
 				next = r.Offset + 1
 				all[string(r.Key)] = append(all[string(r.Key)], string(r.Value))
 				want := "north/mqtt/2/" + string(r.Value) + "/g1"
-				if n := len(r.Headers); n != 2 || r.Headers[0].Key != "own" || r.Headers[1].Key != message.HeaderImported || string(r.Headers[1].Value) != want {
+				if n := len(r.Headers); n != 2 || r.Headers[0].Key != "own" || r.Headers[1].Key != record.HeaderImported || string(r.Headers[1].Value) != want {
 					t.Errorf("offset %d: got headers %q, want %q", r.Offset, r.Headers, want)
 				}
 				if got := metadata.PartitionFor(r.Key, 3); got != log.Partition().Partition || r.Timestamp%1_000_000 >= 1000 {
@@ -310,7 +310,7 @@ func TestImportMarksLargestRecord(t *testing.T) {
 	c.importChunk(t, chunk, 1)
 	stored, _ := c.Store.Log(metadata.PartitionID{Stream: "mqtt", Partition: metadata.PartitionFor(r.Key, 3)}).Read(0, nil, 1)
 	isMarked := false
-	if _, _, err := eachRecord(stored, func(r *batch.Record) error { isMarked = message.IsCopy(r); return nil }); err != nil || !isMarked {
+	if _, _, err := eachRecord(stored, func(r *batch.Record) error { isMarked = record.IsCopy(r); return nil }); err != nil || !isMarked {
 		t.Errorf("the stored record is marked: %v, %v; want true", isMarked, err)
 	}
 }

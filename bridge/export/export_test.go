@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
@@ -150,7 +150,7 @@ func TestTimestampsAreCorrected(t *testing.T) {
 	l.add(t, true, batch.Record{Timestamp: shown + 100, Headers: mark("known", 100)}, batch.Record{Timestamp: shown + 250, Headers: mark("known", 250)})
 	l.add(t, true, batch.Record{Timestamp: shown, Headers: mark("forgotten", 5)})
 	l.add(t, false, batch.Record{Timestamp: bootAt + 9})
-	shaper := shape.New(shape.Config{BootAt: func(boot string) (int64, bool) { return bootAt, boot == "known" }})
+	shaper := rebatch.New(rebatch.Config{BootAt: func(boot string) (int64, bool) { return bootAt, boot == "known" }})
 	var got []string
 	err := Read(t.Context(), l, drain.Range{To: l.next}, shaper, metadata.CodecNone, func(p *Piece) error {
 		for rest := p.Batches; len(rest) > 0; {

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"cistern/bridge/drain"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -70,7 +70,7 @@ type Log interface {
 // the range, give gets only that part, since the drain may have sent the other one. Read removes
 // headers that only gateways use. shaper corrects the timestamps of records that were stored before
 // the clock was set. Small batches that are stored uncompressed get codec. A piece is valid until give returns.
-func Read(ctx context.Context, log Log, in drain.Range, shaper *shape.Shaper, codec metadata.Codec, give func(*Piece) error) error {
+func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, codec metadata.Codec, give func(*Piece) error) error {
 	var read, batches []byte
 	for next := in.From; next < in.To; {
 		if err := ctx.Err(); err != nil {
@@ -105,7 +105,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *shape.Shaper, co
 }
 
 // add appends the batches in read to p, up to offset to. It leaves out records that p already has.
-func (p *Piece) add(read []byte, to int64, shaper *shape.Shaper, codec metadata.Codec) error {
+func (p *Piece) add(read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
 	for len(read) > 0 {
 		h, one, rest, err := batch.Cut(read)
 		from, next := max(h.BaseOffset, p.Next), min(h.NextOffset(), to)
@@ -113,7 +113,7 @@ func (p *Piece) add(read []byte, to int64, shaper *shape.Shaper, codec metadata.
 			return err
 		}
 		shaper.Correct(one)
-		part, err := shaper.Next(one, nil, shape.Options{From: from, RecordsMax: int32(next - from), StreamCodec: codec})
+		part, err := shaper.Next(one, nil, rebatch.Options{From: from, RecordsMax: int32(next - from), StreamCodec: codec})
 		if err != nil {
 			return fmt.Errorf("splitting a batch at offset %d: %w", from, err)
 		}

@@ -3,7 +3,7 @@ package kafka
 import (
 	"time"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // While a request waits for memory, those of its own holder that are being received have to make progress: arrivalBytes
@@ -15,7 +15,7 @@ const (
 
 // RequestMemory limits the bytes of requests in memory, of all connections together. Small, medium and large requests have
 // room of their own, so that a few clients that send large requests slowly, or stop in the middle, don't block the others.
-type RequestMemory struct{ small, medium, large *share.Pool }
+type RequestMemory struct{ small, medium, large *quota.Pool }
 
 const (
 	smallBytesMax  = 4 << 20            // of all requests of up to readBufferBytes together
@@ -24,13 +24,13 @@ const (
 )
 
 // NewRequestMemory returns a RequestMemory for requests of up to sizeMax bytes. thing and report are as in share.Limit.
-func NewRequestMemory(thing string, sizeMax int64, report func(share.Shortage)) *RequestMemory {
-	pool := func(size int64) *share.Pool { return share.NewPool(thing, size, arrivalTime, report) }
+func NewRequestMemory(thing string, sizeMax int64, report func(quota.Shortage)) *RequestMemory {
+	pool := func(size int64) *quota.Pool { return quota.NewPool(thing, size, arrivalTime, report) }
 	return &RequestMemory{pool(smallBytesMax), pool(mediumBytesMax), pool(sizeMax)}
 }
 
 // acquire waits until the first bytes of a request have arrived, and then for room.
-func (m *RequestMemory) acquire(c *ServerConn, size int64) (*share.Use, error) {
+func (m *RequestMemory) acquire(c *ServerConn, size int64) (*quota.Use, error) {
 	c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	if _, err := c.in.Peek(int(min(size, readBufferBytes))); err != nil {
 		return nil, err

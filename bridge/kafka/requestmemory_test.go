@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/gossip/base/await"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // TestHalfSentRequests: clients that stop in the middle of requests keep no others from being served.
@@ -63,7 +63,7 @@ func TestUnreadResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const poolBytes, greedyConns, responseBytes = 1 << 20, 20, 100 << 10
 		cfg := ampleLimits
-		cfg.ConnsMax, cfg.Pending = 100, share.NewPool("", poolBytes, time.Hour, nil)
+		cfg.ConnsMax, cfg.Pending = 100, quota.NewPool("", poolBytes, time.Hour, nil)
 		cfg.Admit = func(_ context.Context, conn *ServerConn, _ kmsg.Key, _ int64) error {
 			conn.Holder.User = fmt.Sprint(max(conn.Number(), greedyConns))
 			return nil
@@ -103,7 +103,7 @@ func TestTinyElements(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const poolBytes, greedyConns, elements = 1 << 20, 50, 2000
 		cfg := ampleLimits
-		cfg.ConnsMax, cfg.Pending = 100, share.NewPool("", poolBytes, time.Hour, nil)
+		cfg.ConnsMax, cfg.Pending = 100, quota.NewPool("", poolBytes, time.Hour, nil)
 		cfg.Admit = func(_ context.Context, conn *ServerConn, _ kmsg.Key, _ int64) error {
 			conn.Holder.User = fmt.Sprint(max(conn.Number(), greedyConns))
 			return nil

@@ -12,7 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 )
 
@@ -38,7 +38,7 @@ type ServerConfig struct {
 
 	// Pending, if not nil, limits the memory of the requests of all connections until their responses are written. A
 	// connection is not read while there is no room for its request.
-	Pending *share.Pool
+	Pending *quota.Pool
 
 	// Opened, if not nil, is called for each connection before its first request. If it returns nil, the connection is
 	// closed. Otherwise the function that it returns is called when the connection has ended, with the cause.

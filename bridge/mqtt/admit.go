@@ -10,17 +10,17 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/netutil/admission"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // Clients share the limits for connections and memory. At a limit the holder with the most gives way: see package share.
 
 // Holder implements fanout.Client. Before the login the holder is the address. Any goroutine may call it.
-func (c *conn) Holder() share.Holder {
+func (c *conn) Holder() quota.Holder {
 	if c.isClient.Load() {
 		return c.holder
 	}
-	return share.HolderOf("", addressOf(c.net.RemoteAddr()))
+	return quota.HolderOf("", addressOf(c.net.RemoteAddr()))
 }
 
 // admit starts to serve a new connection, and returns false if the server stops.
@@ -45,7 +45,7 @@ func (s *Server) admitClient(c *conn) error {
 	if c.certified || s.config.Auth != nil { // without users, a client may send any name
 		user = c.verifiedUser()
 	}
-	c.holder = share.HolderOf(user, addressOf(c.net.RemoteAddr()))
+	c.holder = quota.HolderOf(user, addressOf(c.net.RemoteAddr()))
 	c.isClient.Store(true)
 	replacesOther := slices.ContainsFunc(c.connectedKeys(), c.mayUseSession)
 	switch {
@@ -159,7 +159,7 @@ func (s *Server) makeRoom(c *conn, n int) {
 		return
 	}
 	defer func() { s.nextSearch = time.Now().Add(searchPause * time.Since(began)) }()
-	var claims []share.Claim
+	var claims []quota.Claim
 	for o := range s.conns {
 		size := o.bytes.Load()
 		if size == 0 {
@@ -173,9 +173,9 @@ func (s *Server) makeRoom(c *conn, n int) {
 		if silence < stalledAfter {
 			rank += math.MinInt64
 		}
-		claims = append(claims, share.Claim{Holder: o.Holder(), Size: size, Rank: rank, End: func() {
+		claims = append(claims, quota.Claim{Holder: o.Holder(), Size: size, Rank: rank, End: func() {
 			o.GiveWay("unfinished messages")
 		}})
 	}
-	s.packets.Admit(share.Claim{Holder: c.Holder(), Size: int64(n)}, slices.Values(claims))
+	s.packets.Admit(quota.Claim{Holder: c.Holder(), Size: int64(n)}, slices.Values(claims))
 }

@@ -2,7 +2,7 @@ package mqtt
 
 import (
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // clientLimits are the limits that a client has set in its CONNECT.
@@ -32,7 +32,7 @@ func (c *conn) answerWithReason(props *packet.Properties, why string, write func
 	b := c.output.open()
 	before := len(b.b)
 	if why != "" {
-		props.SetField(packet.ReasonString, message.UnsafeBytes(why))
+		props.SetField(packet.ReasonString, record.UnsafeBytes(why))
 	}
 	b.b = write(b.b)
 	if why != "" && len(b.b)-before > c.clientLimits.packetBytes {

@@ -10,7 +10,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 )
 
@@ -143,7 +143,7 @@ func (c *conn) mayAdopt(u session.KeyUse) bool {
 	case u.Address == "" && !u.IsConnected: // its client had a name that nothing proved
 		return true
 	}
-	return u.Address == share.HolderOf("", addressOf(c.net.RemoteAddr())).Address
+	return u.Address == quota.HolderOf("", addressOf(c.net.RemoteAddr())).Address
 }
 
 // isAnonymous reports whether o has no user, or only a name that nothing proves.

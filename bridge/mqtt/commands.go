@@ -9,7 +9,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/progress"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -43,9 +43,9 @@ type CommandSubscriber struct {
 // its claims are called with the connection's lock held, and must not block.
 type CommandGate interface {
 	// Admit is called within fanout.Subscriber.Deliver. If the message has to wait, the gate calls Resume later.
-	Admit(m *message.Message, d fanout.Delivery) Admission
+	Admit(m *record.Message, d fanout.Delivery) Admission
 	// AdmitRepeat is Admit for a delivery that an earlier connection has not acknowledged. If that has to wait, call it again.
-	AdmitRepeat(m *message.Message, d fanout.Delivery) Admission
+	AdmitRepeat(m *record.Message, d fanout.Delivery) Admission
 	// NoteFull reports that the subscriber has no room, so that it is the reason why messages wait.
 	NoteFull()
 	// Close releases all claims.
@@ -55,8 +55,8 @@ type CommandGate interface {
 // Admission is the decision of a CommandGate.
 type Admission struct {
 	MustWait bool
-	Message  *message.Message // to deliver, with its expiry by this gateway's clock; nil if the subscriber doesn't get it
-	Claim    CommandClaim     // nil unless the delivery decides the state of a command
+	Message  *record.Message // to deliver, with its expiry by this gateway's clock; nil if the subscriber doesn't get it
+	Claim    CommandClaim    // nil unless the delivery decides the state of a command
 }
 
 // CommandClaim is the right to send a command to its addressee. After Begin, the caller must call one of the other methods.
@@ -91,7 +91,7 @@ type outgoingCommand struct {
 }
 
 // admit asks the gate about a message, unless that has nothing to do with commands. mu is held.
-func (c *conn) admit(m *message.Message, delivery fanout.Delivery) Admission {
+func (c *conn) admit(m *record.Message, delivery fanout.Delivery) Admission {
 	gate := c.gateFor(m)
 	isInLog := m.Partition.Stream != ""
 	canWait := delivery.Retained || isInLog && delivery.Share == nil
@@ -105,7 +105,7 @@ func (c *conn) admit(m *message.Message, delivery fanout.Delivery) Admission {
 }
 
 // gateFor returns the connection's gate, or nil if the message doesn't have to pass it. mu is held.
-func (c *conn) gateFor(m *message.Message) CommandGate {
+func (c *conn) gateFor(m *record.Message) CommandGate {
 	all, d := c.s.config.Commands, c.deliveries
 	if all == nil || m.Command == nil && !all.Allows(m.Topic) {
 		return nil
@@ -266,7 +266,7 @@ func (c *conn) closeCommands() {
 
 // admitRepeat is admit for a delivery of an earlier connection. It waits for the gate. m may be nil. mu is held, and released while
 // it waits.
-func (c *conn) admitRepeat(m *message.Message, delivery fanout.Delivery) Admission {
+func (c *conn) admitRepeat(m *record.Message, delivery fanout.Delivery) Admission {
 	pause := retry.Backoff{Min: 5 * time.Millisecond, Max: 250 * time.Millisecond}
 	for m != nil && !c.ended.Load() {
 		a := Admission{Message: m}

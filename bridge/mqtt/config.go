@@ -13,8 +13,8 @@ import (
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/record"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -130,16 +130,16 @@ type Config struct {
 
 	Commands Commands // nil if records of metadata.OrdersStream are like all others
 
-	Flash *share.Flash // shares the room for the backlog; nil if each client may fill it
+	Flash *quota.Flash // shares the room for the backlog; nil if each client may fill it
 
 	// These are for a full disk, see unstored.go. Each may be nil.
 	MayBeFull func() bool                     // reports whether a disk of the site is nearly full; it is called for each message
 	IsFull    func(metadata.PartitionID) bool // reports whether a partition rejects records with ingest.ErrFull
-	Retain    func(message.Unstored)          // keeps a rejected message that has the retain flag
-	Relay     func([]message.Unstored)        // passes rejected messages to Server.DeliverUnstored at the other gateways
+	Retain    func(record.Unstored)           // keeps a rejected message that has the retain flag
+	Relay     func([]record.Unstored)         // passes rejected messages to Server.DeliverUnstored at the other gateways
 
 	// Origin recognises the site's own records if a client brings them back. They are confirmed, and not stored.
-	Origin message.Origin
+	Origin record.Origin
 	// LoopOf returns the URL of a source that would read again the messages that a bridge gets for filter, or "". notice
 	// is the topic of the bridge's state, or "". LoopOf may be nil.
 	LoopOf func(ctx context.Context, bridge netip.Addr, notice, filter string) string

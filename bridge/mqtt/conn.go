@@ -16,8 +16,8 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/admission"
 	"cistern/bridge/netutil/progress"
-	message "cistern/bridge/record"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/record"
+	"cistern/gossip/base/quota"
 	"cistern/segstore/ingest"
 )
 
@@ -50,7 +50,7 @@ type conn struct {
 	client        string          // set with mu held, since endLocked logs it
 	user          string          // the same; as the client sent it, or from its certificate
 	sessionKey    string          // the client id, scoped by user: see clientid.go. Never shown or in a record; set with Server.mu held
-	holder        share.Holder    // set before isClient
+	holder        quota.Holder    // set before isClient
 	rights        Rights          // nil if the client may use every topic
 	keepAlive     time.Duration   // 1.5 times the keep alive; 0 without one
 	router        *Router         // nil before the CONNACK
@@ -120,7 +120,7 @@ type conn struct {
 // scratch is memory for the decoding of packets. Idle connections have none.
 type scratch struct {
 	publish packet.Publish
-	mapper  message.Mapper
+	mapper  record.Mapper
 	sender  ingest.Sender
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // clientIDMax is the largest size of a client id. MQTT 3.1.1 requires at least 23 bytes.
@@ -177,7 +177,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 		return nil // without users every name is accepted
 	}
 	c.login.UsePassword(c.s.config.Accounts, string(p.UserName))
-	err = auth.Authenticate(ctx, share.Network(addressOf(c.net.RemoteAddr())), string(p.UserName), p.Password)
+	err = auth.Authenticate(ctx, quota.Network(addressOf(c.net.RemoteAddr())), string(p.UserName), p.Password)
 	switch {
 	case err == nil:
 		return nil

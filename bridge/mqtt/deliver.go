@@ -8,7 +8,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // deliveries has the unsent and unacknowledged messages for one subscriber. conn.mu guards it; reader is constant.
@@ -38,7 +38,7 @@ type deliveries struct {
 
 // queued is an unsent delivery.
 type queued struct {
-	message  *message.Message // only a stub if large is set
+	message  *record.Message // only a stub if large is set
 	delivery fanout.Delivery
 	large    *largePacket     // nil if the message is copied to the output
 	command  *outgoingCommand // nil for other messages, and for the copies of observers
@@ -52,7 +52,7 @@ const queuedBytes = 96
 func (q *queued) ownBytes() int {
 	switch {
 	case q.large != nil:
-		return message.Overhead + len(q.message.Topic)
+		return record.Overhead + len(q.message.Topic)
 	case q.isCommon:
 		return queuedBytes
 	}
@@ -60,7 +60,7 @@ func (q *queued) ownBytes() int {
 }
 
 // Deliver implements fanout.Subscriber. It queues m, unless the queue is full. Any goroutine may call it.
-func (c *conn) Deliver(m *message.Message, delivery fanout.Delivery) (taken bool) {
+func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (taken bool) {
 	if delivery.Share == nil && !c.mayReceive(m.Topic) { // for shared subscriptions, Fits has checked it
 		return true
 	}
@@ -107,12 +107,12 @@ func (d *deliveries) noteFull() {
 
 // newQueued reserves the memory for a delivery. If the subscriber has nothing to send, it fails only for a message without a
 // record. mu is held.
-func (c *conn) newQueued(m *message.Message, delivery fanout.Delivery) (q queued, ok bool) {
+func (c *conn) newQueued(m *record.Message, delivery fanout.Delivery) (q queued, ok bool) {
 	q = queued{message: m, delivery: delivery, isCommon: len(c.deliveries.queue) > 0} // the first one usually leaves at once
 	if m.Size <= copiedBytesMax && c.reserve(q.ownBytes()) && (!q.isCommon || c.s.holdCommon(m)) {
 		return q, true
 	}
-	if m.Size <= freeBytes || !c.reserve(message.Overhead) {
+	if m.Size <= freeBytes || !c.reserve(record.Overhead) {
 		return q, false
 	}
 	p := c.newLargePacket(m, delivery)
@@ -124,7 +124,7 @@ func (c *conn) newQueued(m *message.Message, delivery fanout.Delivery) (q queued
 
 // holdCommon counts one more queue with m. The first queue reserves the memory for m. Without memory it returns false.
 // One goroutine offers a message to all subscribers.
-func (s *Server) holdCommon(m *message.Message) bool {
+func (s *Server) holdCommon(m *record.Message) bool {
 	if m.Queues.Add(1) > 1 || s.memory.queues.Reserve(m.Size) {
 		return true
 	}
@@ -276,7 +276,7 @@ type publishFlags struct {
 }
 
 // publish returns the packet for m.
-func (f *publishFlags) publish(m *message.Message) packet.Publish {
+func (f *publishFlags) publish(m *record.Message) packet.Publish {
 	p := m.Publish(time.Now())
 	p.QoS, p.Retain, p.PacketID, p.Dup = f.qos, f.retain, f.packetID, f.dup
 	p.Properties.AddSubscriptions(f.ids)

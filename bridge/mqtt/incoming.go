@@ -9,7 +9,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -313,7 +313,7 @@ func (c *conn) recoverIDs(s *session.State) {
 	for p, from := range s.Published {
 		c.s.awaitCommitted(ctx, p)
 		err := c.s.scan(ctx, p, from, func(r *batch.Record) {
-			n, ok := message.NumberedOf(r, c.client)
+			n, ok := record.NumberedOf(r, c.client)
 			if ahead := n.Number - s.Number; !ok || ahead > packet.IDsMax {
 				return
 			}
@@ -322,7 +322,7 @@ func (c *conn) recoverIDs(s *session.State) {
 			if in.ids == nil {
 				in.ids = map[uint16]exchange{}
 			}
-			in.ids[n.PacketID] = exchange{contentOf(message.UnsafeBytes(message.TopicOf(r)), r.Value), true}
+			in.ids[n.PacketID] = exchange{contentOf(record.UnsafeBytes(record.TopicOf(r)), r.Value), true}
 			if after := n.Number + 1; int32(after-in.next) > 0 {
 				in.startAt(after)
 			}

@@ -8,7 +8,7 @@ import (
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -40,10 +40,10 @@ type largeKey struct {
 	offset    int64
 	time      int64 // in ms
 	size      int
-	unstored  *message.Message // set if there is no record yet, see fanout.Fanout.PublishEarly
+	unstored  *record.Message // set if there is no record yet, see fanout.Fanout.PublishEarly
 }
 
-func keyOf(m *message.Message) largeKey {
+func keyOf(m *record.Message) largeKey {
 	if m.Partition == (metadata.PartitionID{}) {
 		return largeKey{unstored: m}
 	}
@@ -53,8 +53,8 @@ func keyOf(m *message.Message) largeKey {
 // largeMessage is an entry of the cache.
 type largeMessage struct {
 	key     largeKey
-	stub    *message.Message // without payload and properties
-	loading sync.Mutex       // held while the content is read again
+	stub    *record.Message // without payload and properties
+	loading sync.Mutex      // held while the content is read again
 
 	// largeCache.mu guards the fields below.
 	packets  int           // largePackets that refer to it
@@ -65,19 +65,19 @@ type largeMessage struct {
 
 // content is a message whose user properties are encoded, so that a piece of them can be copied.
 type content struct {
-	message.Message
+	record.Message
 	users []byte
 }
 
 // acquire returns the entry for m and its content. The caller has to call release. acquire returns nil if m has no record, and
 // there is no memory for it.
-func (lc *largeCache) acquire(m *message.Message) (*largeMessage, *content) {
+func (lc *largeCache) acquire(m *record.Message) (*largeMessage, *content) {
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
 	key := keyOf(m)
 	l := lc.all[key]
 	if l == nil {
-		l = &largeMessage{key: key, stub: &message.Message{Topic: m.Topic, Partition: m.Partition, Offset: m.Offset, Expires: m.Expires, Size: m.Size}}
+		l = &largeMessage{key: key, stub: &record.Message{Topic: m.Topic, Partition: m.Partition, Offset: m.Offset, Expires: m.Expires, Size: m.Size}}
 	}
 	if l.content == nil && !lc.load(l, m) {
 		return nil, nil
@@ -88,8 +88,8 @@ func (lc *largeCache) acquire(m *message.Message) (*largeMessage, *content) {
 }
 
 // load sets the content of l to m, and drops other content until there is room. mu is held.
-func (lc *largeCache) load(l *largeMessage, m *message.Message) bool {
-	c := &content{Message: message.Message{Topic: m.Topic, Payload: m.Payload, Expires: m.Expires, Properties: m.Properties}}
+func (lc *largeCache) load(l *largeMessage, m *record.Message) bool {
+	c := &content{Message: record.Message{Topic: m.Topic, Payload: m.Payload, Expires: m.Expires, Properties: m.Properties}}
 	c.users = c.Properties.CutUsers()
 	size := m.Size + len(c.users)
 	if l.key.unstored != nil {
@@ -137,7 +137,7 @@ func (lc *largeCache) release(p *largePacket) {
 }
 
 // use returns the content of l, or nil if it was dropped. If m is not nil, it replaces dropped content.
-func (lc *largeCache) use(l *largeMessage, m *message.Message) *content {
+func (lc *largeCache) use(l *largeMessage, m *record.Message) *content {
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
 	switch {
@@ -180,7 +180,7 @@ type largePacket struct {
 }
 
 // newLargePacket returns the packet for m, or nil without memory. The caller has to call largeCache.release. mu is held.
-func (c *conn) newLargePacket(m *message.Message, delivery fanout.Delivery) *largePacket {
+func (c *conn) newLargePacket(m *record.Message, delivery fanout.Delivery) *largePacket {
 	l, content := c.s.large.acquire(m)
 	if l == nil {
 		return nil

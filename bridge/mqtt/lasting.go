@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"cistern/bridge/mqtt/packet"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // lastingMemory is the memory for data that clients may keep for years: subscriptions, and packet ids of QoS 2 messages.
@@ -14,7 +14,7 @@ type lastingMemory struct {
 	used atomic.Int64 // changed with mu held
 
 	mu    sync.Mutex // no other lock is taken under it, except that of the problems
-	limit share.Limit
+	limit quota.Limit
 	held  map[*conn]int64
 }
 
@@ -55,7 +55,7 @@ func (m *lastingMemory) release(c *conn, size int64) {
 	}
 }
 
-func (m *lastingMemory) claims(yield func(share.Claim) bool) {
+func (m *lastingMemory) claims(yield func(quota.Claim) bool) {
 	for c, size := range m.held {
 		if !yield(m.claim(c, size)) {
 			return
@@ -66,8 +66,8 @@ func (m *lastingMemory) claims(yield func(share.Claim) bool) {
 // rankBytes is the step of the ranks. A holder's largest connection gives way first, but equal devices do not end each other.
 const rankBytes = 64 << 10
 
-func (m *lastingMemory) claim(c *conn, size int64) share.Claim {
-	return share.Claim{Holder: c.Holder(), Name: c.client, Size: size, Rank: size / rankBytes, End: func() {
+func (m *lastingMemory) claim(c *conn, size int64) quota.Claim {
+	return quota.Claim{Holder: c.Holder(), Name: c.client, Size: size, Rank: size / rankBytes, End: func() {
 		m.release(c, size)
 		go c.GiveWay("subscriptions") // in a goroutine, since the caller may hold the lock of another connection
 	}}

@@ -7,7 +7,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/netutil/progress"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // output has the unsent bytes for one client. conn.mu guards it. The writer reads taken without the lock.
@@ -69,7 +69,7 @@ func (b *buffer) ownBytes() int {
 	if b == nil {
 		return 0
 	}
-	return len(b.b) + len(b.large)*message.Overhead
+	return len(b.b) + len(b.large)*record.Overhead
 }
 
 // size returns the number of bytes that wait to be taken. total and ownBytes include the taken ones.

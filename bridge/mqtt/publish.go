@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -102,7 +102,7 @@ func (c *conn) resolveAlias(p *packet.Publish) error {
 	if alias > len(c.aliases) || c.aliases[alias-1] == "" {
 		return &packet.Error{Reason: packet.ProtocolError, Detail: "a topic alias without a topic"}
 	}
-	p.Topic = message.UnsafeBytes(c.aliases[alias-1])
+	p.Topic = record.UnsafeBytes(c.aliases[alias-1])
 	return nil
 }
 

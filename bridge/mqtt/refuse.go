@@ -12,8 +12,8 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/record"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -115,7 +115,7 @@ func (c *conn) refuseMessage(p *packet.Publish, why error, size int, seq uint64)
 	}
 	c.s.count.refused.Inc()
 	c.reportRefusedMessage(p.Topic, why)
-	from := message.Refusal{Reason: reasonText(why), Client: c.client, User: c.user, Address: c.address(), Size: size}
+	from := record.Refusal{Reason: reasonText(why), Client: c.client, User: c.user, Address: c.address(), Size: size}
 	if len(p.Payload) > metadata.BatchBytesMax { // only the stored part counts for the holder
 		p.Payload = p.Payload[:packet.CutBytes]
 	}
@@ -164,16 +164,16 @@ const (
 type refusedBytes struct {
 	mu       sync.Mutex
 	since    time.Time
-	byHolder map[share.Holder]int
+	byHolder map[quota.Holder]int
 }
 
 // mayKeepRefused counts a refused message, and reports whether it is to be stored.
-func (s *Server) mayKeepRefused(h share.Holder, p *packet.Publish) bool {
-	r, size := &s.refusedBytes, p.Size(packet.V5)+message.Overhead
+func (s *Server) mayKeepRefused(h quota.Holder, p *packet.Publish) bool {
+	r, size := &s.refusedBytes, p.Size(packet.V5)+record.Overhead
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.since) >= refusedInterval {
-		r.since, r.byHolder = time.Now(), map[share.Holder]int{}
+		r.since, r.byHolder = time.Now(), map[quota.Holder]int{}
 	}
 	if r.byHolder[h] >= refusedBytesMax {
 		return false
@@ -183,12 +183,12 @@ func (s *Server) mayKeepRefused(h share.Holder, p *packet.Publish) bool {
 }
 
 // storeRefused stores a refused message with the reason. If the message is too large, it stores the first part.
-func (s *Server) storeRefused(ctx context.Context, router *Router, p *packet.Publish, why *message.Refusal, done ingest.Completion, seq uint64) error {
+func (s *Server) storeRefused(ctx context.Context, router *Router, p *packet.Publish, why *record.Refusal, done ingest.Completion, seq uint64) error {
 	if s.config.Refused == nil {
 		return ingest.ErrUnknownPartition
 	}
-	var m message.Mapper
-	form := message.Form{Key: p.Topic, Refusal: why, Site: router.site, ClockMark: router.clockMark}
+	var m record.Mapper
+	form := record.Form{Key: p.Topic, Refusal: why, Site: router.site, ClockMark: router.clockMark}
 	appendRecord := func(r *batch.Record) error { return s.config.Refused.Append(ctx, refusedPartition, r, done, seq) }
 	err := appendRecord(m.Make(p, &form, time.Now()))
 	if errors.Is(err, ingest.ErrTooLarge) {
@@ -210,7 +210,7 @@ func (s *Server) refuseWill(client string, o session.Owner, w *session.Will, why
 	reason := "its will: " + reasonText(why)
 	s.problems.add(Problem{Kind: MessagesRefused, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
 	if s.mayKeepRefused(o.Holder(), &w.Message) {
-		s.storeRefused(noWait, s.config.Router(), &w.Message, &message.Refusal{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
+		s.storeRefused(noWait, s.config.Router(), &w.Message, &record.Refusal{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -107,7 +107,7 @@ func TestRefusedMessageDoesNotBlockOthers(t *testing.T) {
 						g.store.commitNext(3)
 					}
 					r := &g.wantRefused(t, 1)[0]
-					if why, client := header(r, message.HeaderRefused), header(r, message.HeaderClient); !strings.Contains(why, tc.reason) || client != "press-7" || string(r.Key) != tc.topic || header(r, "cistern.address") != "127.0.0.1" {
+					if why, client := header(r, record.HeaderRefused), header(r, record.HeaderClient); !strings.Contains(why, tc.reason) || client != "press-7" || string(r.Key) != tc.topic || header(r, "cistern.address") != "127.0.0.1" {
 						t.Errorf("stored with reason %q, client %q, key %q; want %q, press-7, %q", why, client, r.Key, tc.reason, tc.topic)
 					}
 					if len(r.Value) == 0 || header(r, "cistern.size") == "" {
@@ -266,7 +266,7 @@ func TestRefusedWillIsStored(t *testing.T) {
 	})
 	g.store.commit(-1)
 	r := &g.wantRefused(t, 1)[0]
-	if why, client := header(r, message.HeaderRefused), header(r, message.HeaderClient); !strings.HasPrefix(why, "its will: ") || client != "press-7" || header(r, "cistern.user") != "adam" {
+	if why, client := header(r, record.HeaderRefused), header(r, record.HeaderClient); !strings.HasPrefix(why, "its will: ") || client != "press-7" || header(r, "cistern.user") != "adam" {
 		t.Errorf("stored with reason %q, client %q; want its will: ..., press-7", why, client)
 	}
 	if got := g.wantProblem(); got.Client != "press-7" {

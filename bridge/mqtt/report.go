@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // Problems returns the reasons why devices or their messages are refused now. The most frequent reason comes first.
@@ -30,10 +30,10 @@ func (s *Server) Report(p Problem) {
 	s.problems.add(p)
 }
 
-func (s *Server) reportShortage(shortage share.Shortage) { s.Report(ShareProblem(shortage)) }
+func (s *Server) reportShortage(shortage quota.Shortage) { s.Report(ShareProblem(shortage)) }
 
 // ShareProblem returns the problem of a holder that has given way.
-func ShareProblem(s share.Shortage) Problem {
+func ShareProblem(s quota.Shortage) Problem {
 	return Problem{Kind: ShareUsedUp, User: s.Holder.User, Address: s.Holder.Address, Reason: s.String(), limit: s.Thing}
 }
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -36,18 +36,18 @@ func NewRouter(routes []Route, partitions func(stream string) int32, site string
 
 // Map fills record with a message from an external broker, and returns its partition. record refers to p. The
 // publisher is unknown, so {clientid} in a key is empty.
-func (r *Router) Map(p *packet.Publish, record *batch.Record) (metadata.PartitionID, error) {
+func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID, error) {
 	if len(p.Topic) == 0 {
 		return metadata.PartitionID{}, errUnrouted
 	}
-	d := new(r.resolve(message.UnsafeString(p.Topic), ""))
+	d := new(r.resolve(record.UnsafeString(p.Topic), ""))
 	if d.route == nil {
 		return metadata.PartitionID{}, d.refusal()
 	}
-	var m message.Mapper
-	m.Reuse(record)
+	var m record.Mapper
+	m.Reuse(rec)
 	form := r.form(d, "")
-	*record = *m.Make(p, &form, time.Now())
+	*rec = *m.Make(p, &form, time.Now())
 	return d.partition, nil
 }
 
@@ -61,8 +61,8 @@ func (r *Router) PartitionOf(topic string) metadata.PartitionID {
 
 // form returns the key and the headers for records with a destination. If client is not "", there is a header with the
 // client id.
-func (r *Router) form(d *destination, client string) message.Form {
-	f := message.Form{Key: d.key, Client: client, Tombstone: d.route.Tombstone, Site: r.site, ClockMark: r.clockMark}
+func (r *Router) form(d *destination, client string) record.Form {
+	f := record.Form{Key: d.key, Client: client, Tombstone: d.route.Tombstone, Site: r.site, ClockMark: r.clockMark}
 	if !d.route.keyIsTopic || !d.route.OmitsTopic {
 		f.Topic = d.topic
 	}

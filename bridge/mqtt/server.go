@@ -14,7 +14,7 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/human"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 )
 
@@ -50,7 +50,7 @@ type Server struct {
 	clients    map[string]*conn            // by session key
 	clientsMax int                         // the most that were connected at once
 	unsettled  map[string][]*unsettledConn // by session key
-	packets    share.Limit                 // memory for packets from clients
+	packets    quota.Limit                 // memory for packets from clients
 	nextSearch time.Time                   // makeRoom does nothing before this time
 	stopping   atomic.Bool                 // no new connections, no new messages; set with mu held
 	serving    sync.WaitGroup              // serve and write goroutines
@@ -76,9 +76,9 @@ func New(config Config) *Server {
 		unsettled: map[string][]*unsettledConn{},
 	}
 	s.connections = admission.NewTable(limits.Connections, limits.Connections, "connections", s.connectionLimit(&Listener{}), s.reportShortage)
-	s.packets = share.Limit{Thing: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
+	s.packets = quota.Limit{Thing: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
 	lasting := &s.memory.lasting
-	lasting.held, lasting.limit = map[*conn]int64{}, share.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
+	lasting.held, lasting.limit = map[*conn]int64{}, quota.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
 	lasting.limit.Thing = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(lasting.limit.Max))
 	s.memory.queues.of, s.memory.large.of = s.memory, s.memory
 	s.large = largeCache{memory: &s.memory.large, pinned: &s.memory.queues, all: map[largeKey]*largeMessage{}}

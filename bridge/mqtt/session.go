@@ -10,7 +10,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -164,7 +164,7 @@ func (c *conn) canRepeat() bool {
 
 // readAgain returns the message of a delivery. It returns nil if only the PUBREL is due, or if the record or its stream is
 // deleted, or if the client has lost the right to its topic. While the log can't be read, it waits. resend calls it.
-func (c *conn) readAgain(d session.Delivery) *message.Message {
+func (c *conn) readAgain(d session.Delivery) *record.Message {
 	if d.Received {
 		return nil
 	}
@@ -210,7 +210,7 @@ func (c *conn) writeRepeat(id uint16, a Admission, delivery fanout.Delivery) boo
 }
 
 // repeatedDelivery returns the options of an unacknowledged delivery of m, which may be nil.
-func repeatedDelivery(d session.Delivery, m *message.Message, subscriptions []packet.Subscription) fanout.Delivery {
+func repeatedDelivery(d session.Delivery, m *record.Message, subscriptions []packet.Subscription) fanout.Delivery {
 	delivery := fanout.Delivery{QoS: d.QoS, Retain: d.Retain}
 	if m == nil {
 		return delivery
@@ -262,7 +262,7 @@ func (c *conn) state() *session.State {
 }
 
 // lowerPosition lowers the position in a partition to a message that was queued and not sent.
-func lowerPosition(positions map[metadata.PartitionID]int64, m *message.Message) {
+func lowerPosition(positions map[metadata.PartitionID]int64, m *record.Message) {
 	if at, ok := positions[m.Partition]; ok {
 		positions[m.Partition] = min(at, m.Offset)
 	}
@@ -317,7 +317,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	if r := s.rightsOf(o, client); r != nil && !r.MayPublish(d.topic) {
 		err = errDenied
 	} else if d.route != nil {
-		var m message.Mapper
+		var m record.Mapper
 		form := router.form(d, client)
 		form.Holder, err = o.Holder(), errFlashShare
 		r := m.Make(&w.Message, &form, time.Now())

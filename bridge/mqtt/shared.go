@@ -7,13 +7,13 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
 // Fits implements fanout.Subscriber. It reports whether the client may receive the message, and accepts packets that are
 // large enough for it. If not, a message of a shared subscription goes to another client. Any goroutine may call it.
-func (c *conn) Fits(m *message.Message, delivery fanout.Delivery) bool {
+func (c *conn) Fits(m *record.Message, delivery fanout.Delivery) bool {
 	if !c.mayReceive(m.Topic) {
 		return false
 	}
@@ -53,7 +53,7 @@ func (d *deliveries) keepShared(q queued, id uint16) {
 	if d.shared == nil {
 		d.shared = map[uint16]queued{}
 	}
-	place := &message.Message{Partition: q.message.Partition, Offset: q.message.Offset} // the payload is not kept
+	place := &record.Message{Partition: q.message.Partition, Offset: q.message.Offset} // the payload is not kept
 	d.shared[id] = queued{message: place, delivery: q.delivery}
 }
 

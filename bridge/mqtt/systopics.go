@@ -14,7 +14,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 )
 
@@ -186,8 +186,8 @@ func (t *sysTopics) watchConnection(ctx context.Context, topic string, state fun
 	}
 }
 
-func sysMessage(topic, value string) *message.Message {
-	return &message.Message{Topic: topic, Payload: []byte(value), Retain: true, Time: time.Now(), Size: message.Overhead + len(topic) + len(value)}
+func sysMessage(topic, value string) *record.Message {
+	return &record.Message{Topic: topic, Payload: []byte(value), Retain: true, Time: time.Now(), Size: record.Overhead + len(topic) + len(value)}
 }
 
 // retained returns the retained messages and the topics under $SYS, or nil if the server has no retained messages.
@@ -216,7 +216,7 @@ func (r retainedAndSys) Match(filter string) (topics []string) {
 	return topics
 }
 
-func (r retainedAndSys) Get(topic string) *message.Message {
+func (r retainedAndSys) Get(topic string) *record.Message {
 	name, isSys := strings.CutPrefix(topic, sysPrefix)
 	if !isSys {
 		return r.Retained.Get(topic)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -27,8 +27,8 @@ type unstored struct {
 	lastFull atomic.Int64 // when the disk last rejected a record, since Server.began; 0 if it never has
 
 	mu        sync.Mutex
-	queue     []message.Unstored // their size is reserved from memory.queues
-	isRunning bool               // the goroutine runUnstored
+	queue     []record.Unstored // their size is reserved from memory.queues
+	isRunning bool              // the goroutine runUnstored
 	shown     shownMessages
 }
 
@@ -53,7 +53,7 @@ func (s *Server) noteError(err error) (isFull bool) {
 
 // liveCopy is a message that may have to be delivered without its record.
 type liveCopy struct {
-	message     *message.Message // its size is reserved from memory.queues
+	message     *record.Message // its size is reserved from memory.queues
 	partition   metadata.PartitionID
 	sent        *repeatable // nil if the message is never repeated
 	wasAppended bool        // see message.Unstored.MayBeStored
@@ -61,10 +61,10 @@ type liveCopy struct {
 
 // newLiveCopy returns nil if subscribers must not get the record, or if there is no memory for it.
 func (s *Server) newLiveCopy(d *destination, r *batch.Record, sent *repeatable) *liveCopy {
-	if message.IsCopy(r) {
+	if record.IsCopy(r) {
 		return nil
 	}
-	m := message.FromRecord(metadata.PartitionID{}, r, d.topic)
+	m := record.FromRecord(metadata.PartitionID{}, r, d.topic)
 	if m.QoS = 0; !s.memory.queues.Reserve(m.Size) {
 		return nil
 	}
@@ -84,7 +84,7 @@ func (s *Server) publishUnstored(l *liveCopy) {
 		return
 	}
 	s.count.unstored.Inc()
-	u.queue = append(u.queue, message.Unstored{Message: l.message, Partition: l.partition, MayBeStored: l.wasAppended})
+	u.queue = append(u.queue, record.Unstored{Message: l.message, Partition: l.partition, MayBeStored: l.wasAppended})
 	if !u.isRunning {
 		u.isRunning = true
 		go s.runUnstored()
@@ -113,7 +113,7 @@ func (s *Server) runUnstored() {
 	}
 }
 
-func (u *unstored) take() (all []message.Unstored) {
+func (u *unstored) take() (all []record.Unstored) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	all, u.queue = u.queue, nil
@@ -141,11 +141,11 @@ func (s *Server) endOf(p metadata.PartitionID) int64 {
 // PublishUnstored delivers a QoS 0 message from another broker, whose record a full disk has rejected, to the subscribers of the
 // site. It copies r, and never blocks.
 func (s *Server) PublishUnstored(p metadata.PartitionID, r *batch.Record) {
-	s.publishUnstored(s.newLiveCopy(&destination{topic: message.TopicOf(r), partition: p}, r, nil))
+	s.publishUnstored(s.newLiveCopy(&destination{topic: record.TopicOf(r), partition: p}, r, nil))
 }
 
 // DeliverUnstored offers a message that another gateway could not store to the subscribers here. It never blocks.
-func (s *Server) DeliverUnstored(u message.Unstored) { s.fanout.PublishUnstored(u) }
+func (s *Server) DeliverUnstored(u record.Unstored) { s.fanout.PublishUnstored(u) }
 
 // repeatable identifies a message that its sender repeats until it is stored. Wills have the packet id 0.
 type repeatable struct {
@@ -168,7 +168,7 @@ const (
 var shownSeed = maphash.MakeSeed()
 
 // add reports whether m repeats the last message with its packet id.
-func (s *shownMessages) add(sent repeatable, m *message.Message) (isRepeated bool) {
+func (s *shownMessages) add(sent repeatable, m *record.Message) (isRepeated bool) {
 	if len(s.current) >= maxShown || s.current == nil || time.Since(s.since) >= shownLifetime {
 		s.current, s.previous, s.since = map[uint64]uint64{}, s.current, time.Now()
 	}

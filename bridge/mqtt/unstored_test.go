@@ -10,7 +10,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -217,11 +217,11 @@ func TestUnstoredMessageKeepsItsPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var passed []int64
 		g := startFull(t, func(c *setup) {
-			c.Retain = func(u message.Unstored) { passed = append(passed, u.Before) }
-			c.Relay = func(all []message.Unstored) { passed = append(passed, all[0].Before) }
+			c.Retain = func(u record.Unstored) { passed = append(passed, u.Before) }
+			c.Relay = func(all []record.Unstored) { passed = append(passed, all[0].Before) }
 		})
 		relay := func(text string, before int64) {
-			g.DeliverUnstored(message.Unstored{Message: &message.Message{Topic: "t", Payload: []byte(text)}, Partition: metadata.PartitionID{Stream: "mqtt"}, Before: before})
+			g.DeliverUnstored(record.Unstored{Message: &record.Message{Topic: "t", Payload: []byte(text)}, Partition: metadata.PartitionID{Stream: "mqtt"}, Before: before})
 		}
 		c := g.connect(packet.V311, "c")
 		c.publish("t", 1, 1, payload("stored 0"))

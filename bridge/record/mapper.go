@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/segstore/batch"
 )
 
@@ -40,7 +40,7 @@ type Form struct {
 	Number     uint32
 	IsNumbered bool
 
-	Holder share.Holder // written to a header if the message is retained
+	Holder quota.Holder // written to a header if the message is retained
 
 	Refusal *Refusal // nil if the message was not refused
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -15,7 +15,7 @@ import (
 type Message struct {
 	Topic      string
 	Client     string       // client id of the publisher, if the record has it
-	Holder     share.Holder // of a retained message, if the record has it
+	Holder     quota.Holder // of a retained message, if the record has it
 	Payload    []byte
 	QoS        byte
 	Retain     bool

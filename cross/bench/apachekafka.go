@@ -13,7 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	kafka "cistern/cross/internal/apachekafka"
+	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/rig"
 )
 
@@ -48,7 +48,7 @@ type kafkaRace struct {
 
 	gateway *rig.Gateway
 	address string // of the gateway, for Kafka clients
-	apache  *kafka.Broker
+	apache  *apachekafka.Broker
 }
 
 // apacheKafka measures Kafka clients with a gateway as it is shipped, and with a warm Apache Kafka.
@@ -57,12 +57,12 @@ func apacheKafka(ctx context.Context, p *plan) error {
 	if p.quick {
 		r.each, r.readBytes = time.Second, 4<<20
 	}
-	libs, err := kafka.FetchVersion(ctx, "build/kafka", kafka.Version, func(string, ...any) {})
+	libs, err := apachekafka.FetchVersion(ctx, "build/kafka", apachekafka.Version, func(string, ...any) {})
 	if err != nil {
 		return err
 	}
-	libs.JVM = kafka.DefaultJVM
-	r.apache, err = kafka.NewBroker(ctx, libs, kafka.Options{Dir: filepath.Join(p.dir, "kafka"), Properties: map[string]string{"log.segment.delete.delay.ms": "0"}})
+	libs.JVM = apachekafka.DefaultJVM
+	r.apache, err = apachekafka.NewBroker(ctx, libs, apachekafka.Options{Dir: filepath.Join(p.dir, "kafka"), Properties: map[string]string{"log.segment.delete.delay.ms": "0"}})
 	if err != nil {
 		return err
 	}
@@ -138,7 +138,7 @@ func (r *kafkaRace) inTurns(warmUp turn, contestants ...turn) (speeds []float64,
 
 func (r *kafkaRace) readers(ctx context.Context) error {
 	t := newTable(r.out, "Kafka clients that read", fmt.Sprintf("Beside Apache Kafka %s, warmed up with each load. The records are in the page cache. %s for each row.",
-		kafka.Version, r.each), "clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "memory, MB: gateway", "Apache Kafka")
+		apachekafka.Version, r.each), "clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "memory, MB: gateway", "Apache Kafka")
 	for i, l := range readLoads {
 		err := r.withGateway(ctx, func() error {
 			topic := r.newTopic()

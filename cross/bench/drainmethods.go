@@ -14,7 +14,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -58,12 +58,12 @@ func cpuTime() time.Duration {
 
 // drainDefault drains with the defaults of a gateway.
 func drainDefault(c DrainSetting, l *repeatingLog) error {
-	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), Shaper: shape.New(shape.Config{})}, nil)
+	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), Shaper: rebatch.New(rebatch.Config{})}, nil)
 }
 
 // drainLiveFirst drains for c.Duration while a new record arrives each second.
 func drainLiveFirst(c DrainSetting, l *repeatingLog) error {
-	cfg := drain.Config{Order: drain.OrderLiveFirst, Limiter: pace.New(pace.Config{LiveFirst: true}), Shaper: shape.New(shape.Config{})}
+	cfg := drain.Config{Order: drain.OrderLiveFirst, Limiter: pace.New(pace.Config{LiveFirst: true}), Shaper: rebatch.New(rebatch.Config{})}
 	return drainWith(c, l, cfg, func() (err error) {
 		for end := time.Now().Add(c.Duration); err == nil && time.Now().Before(end); {
 			time.Sleep(time.Second)

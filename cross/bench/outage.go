@@ -15,8 +15,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	status "cistern/agent/api"
-	mqttrecord "cistern/bridge/record"
+	"cistern/agent/api"
+	"cistern/bridge/record"
 	"cistern/cross/internal/load"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/retry"
@@ -167,7 +167,7 @@ func (o *outageRun) restart(ctx context.Context) error {
 	acked := time.Since(began) // the reading may only be parked
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
-	if err := g.AwaitStatus(ctx, func(d *status.Document) bool { return readingsIn(d).HighWatermark > int64(o.Readings) }); err != nil {
+	if err := g.AwaitStatus(ctx, func(d *api.Document) bool { return readingsIn(d).HighWatermark > int64(o.Readings) }); err != nil {
 		return err
 	}
 	readable := time.Since(began)
@@ -269,20 +269,20 @@ func (o *outageRun) awaitBacklog(ctx context.Context, g *rig.Gateway) error {
 	return errors.New("it has ended")
 }
 
-func (o *outageRun) hasBacklog(d *status.Document) bool {
+func (o *outageRun) hasBacklog(d *api.Document) bool {
 	p := readingsIn(d)
 	isComplete := p.StartOffset == 0 && p.EndOffset > int64(o.Readings)
 	return isComplete && len(p.ISR) == len(o.site.Gateways)
 }
 
 // readingsIn returns the status of readingsPartition, which is zero if the gateway does not know it yet.
-func readingsIn(d *status.Document) status.Partition {
+func readingsIn(d *api.Document) api.Partition {
 	for _, s := range d.Streams {
 		if s.Name == readingsPartition.Stream && len(s.Partitions) > 0 {
 			return s.Partitions[0]
 		}
 	}
-	return status.Partition{}
+	return api.Partition{}
 }
 
 // drain ends the outage.
@@ -357,7 +357,7 @@ func (c *sequenceCheck) result() (arrived int, err error) {
 // ownTime returns when the gateway got a record, in ms since 1970. If the topic would delete it for its age, that is in a header.
 func ownTime(r *kgo.Record) int64 {
 	for _, h := range r.Headers {
-		if h.Key == mqttrecord.HeaderTime {
+		if h.Key == record.HeaderTime {
 			ms, _ := strconv.ParseInt(string(h.Value), 10, 64) // 0 is wrong for every record
 			return ms
 		}

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	kafka "cistern/cross/internal/apachekafka"
+	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/dataset"
 	"cistern/cross/internal/rig"
 )
@@ -87,7 +87,7 @@ func (w *workload) defineFlags() {
 
 // String describes the workload, for the head of the output.
 func (w *workload) String() string {
-	upstream := "Apache Kafka " + kafka.Version
+	upstream := "Apache Kafka " + apachekafka.Version
 	if w.standin {
 		upstream = "a fake Kafka broker"
 	}

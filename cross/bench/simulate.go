@@ -19,7 +19,7 @@ import (
 	"cistern/agent/host/process"
 	"cistern/agent/site"
 	"cistern/bridge/mqtt/packet"
-	mqttrecord "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/cross/internal/dataset"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/retry"
@@ -157,7 +157,7 @@ type writePath struct {
 
 	// Only appendCommit uses these, from one goroutine at a time.
 	series *series
-	mapper mqttrecord.Mapper
+	mapper record.Mapper
 	site   []byte
 }
 
@@ -220,7 +220,7 @@ func (w *writePath) appendCommit() {
 		topic, payload := w.series.next()
 		w.now.Store(w.timeOf(i))
 		publish := packet.Publish{QoS: 1, Topic: []byte(topic), Payload: payload}
-		record := w.mapper.Make(&publish, &mqttrecord.Form{Key: publish.Topic, Topic: topic, Site: w.site}, time.UnixMilli(w.timeOf(i)))
+		record := w.mapper.Make(&publish, &record.Form{Key: publish.Topic, Topic: topic, Site: w.site}, time.UnixMilli(w.timeOf(i)))
 		if err := w.ingest.Append(w.ctx, readingsPartition, record, w, uint64(i)); err != nil {
 			w.fail(fmt.Errorf("reading %d: %w", i, err))
 			return

@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	kafka "cistern/cross/internal/apachekafka"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/apachekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/load"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/retry"
@@ -60,13 +60,13 @@ func (p *plan) startKafka(ctx context.Context) (_ *kafkaUpstream, err error) {
 }
 
 func (k *kafkaUpstream) startApache(ctx context.Context, dir string) error {
-	libs, err := kafka.FetchLibs(ctx, "build/kafka", func(string, ...any) {})
+	libs, err := apachekafka.FetchLibs(ctx, "build/kafka", func(string, ...any) {})
 	if err != nil {
 		return fmt.Errorf("%w; ARGS=-standin runs without Apache Kafka", err)
 	}
 	properties := map[string]string{"advertised.listeners": "PLAINTEXT://" + k.advertised}
-	maps.Copy(properties, kafka.LongSessions)
-	broker, err := kafka.NewBroker(ctx, libs, kafka.Options{Dir: dir, Properties: properties})
+	maps.Copy(properties, apachekafka.LongSessions)
+	broker, err := apachekafka.NewBroker(ctx, libs, apachekafka.Options{Dir: dir, Properties: properties})
 	if err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func foreignRecords(n int) (records []*kgo.Record) {
 
 // client returns a client that bypasses the link.
 func (k *kafkaUpstream) client(options ...kgo.Opt) (*kgo.Client, error) {
-	return central.NewReader(k.address).Client(options...)
+	return fakekafka.NewReader(k.address).Client(options...)
 }
 
 func (k *kafkaUpstream) newUplink() (*rig.Uplink, error) {
@@ -219,5 +219,5 @@ func (t *topicTail) hasReached(offsets map[int32]int64) bool {
 }
 
 func (t *topicTail) endOffsets(ctx context.Context) (map[int32]int64, error) {
-	return central.EndOffsets(ctx, t.client, kafkaTopic)
+	return fakekafka.EndOffsets(ctx, t.client, kafkaTopic)
 }

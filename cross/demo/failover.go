@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
@@ -120,14 +120,14 @@ func countOf(leaders []string, name string) (n int) {
 // allLed reports whether every partition has a leader other than killed, and the leader
 // itself knows it.
 func allLed(v *rig.View, killed *rig.Gateway) bool {
-	return !slices.ContainsFunc(v.Partitions, func(p status.Partition) bool {
-		return p.Role != status.RoleLeader || p.Leader == killed.Name
+	return !slices.ContainsFunc(v.Partitions, func(p api.Partition) bool {
+		return p.Role != api.RoleLeader || p.Leader == killed.Name
 	})
 }
 
 func inSync(v *rig.View) bool {
-	return !slices.ContainsFunc(v.Partitions, func(p status.Partition) bool {
-		return p.Role != status.RoleLeader || len(p.ISR) < gateways
+	return !slices.ContainsFunc(v.Partitions, func(p api.Partition) bool {
+		return p.Role != api.RoleLeader || len(p.ISR) < gateways
 	})
 }
 

@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 )
 
@@ -12,10 +12,10 @@ import (
 func view(quorum string, isr int, leaders ...string) *rig.View {
 	v := &rig.View{Quorum: quorum}
 	for i, name := range leaders {
-		p := status.Partition{Partition: int32(i)}
-		p.Role, p.Leader, p.ISR = status.RoleLeader, name, make([]string, isr)
+		p := api.Partition{Partition: int32(i)}
+		p.Role, p.Leader, p.ISR = api.RoleLeader, name, make([]string, isr)
 		if name[len(name)-1] == '?' {
-			p.Role, p.Leader = status.RoleFollower, name[:len(name)-1]
+			p.Role, p.Leader = api.RoleFollower, name[:len(name)-1]
 		}
 		v.Partitions = append(v.Partitions, p)
 	}

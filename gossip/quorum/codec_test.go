@@ -156,7 +156,7 @@ func FuzzFrames(f *testing.F) {
 
 // The transport refuses messages on which raft would panic.
 func TestInvalidMessages(t *testing.T) {
-	g := &transport{filter: noFilter{}}
+	g := &raftTransport{filter: noFilter{}}
 	good := raft.EncodeConfiguration(configurationOf([]Server{{"a", "a:1", true}}))
 	for _, c := range []struct {
 		name    string

@@ -10,7 +10,7 @@ import (
 
 // refuses answers requests that must not reach raft, and reports whether rpc was one. They carry entries on
 // which raft would panic, or a log that contradicts the entries applied here.
-func (t *transport) refuses(rpc *raft.RPC) bool {
+func (t *raftTransport) refuses(rpc *raft.RPC) bool {
 	switch r := rpc.Command.(type) {
 	case *raft.AppendEntriesRequest:
 		var err error
@@ -37,7 +37,7 @@ func (t *transport) refuses(rpc *raft.RPC) bool {
 var rpcHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 
 // checkDiverged ends this gateway's quorum if err is ErrDiverged. It returns err.
-func (t *transport) checkDiverged(err error) error {
+func (t *raftTransport) checkDiverged(err error) error {
 	if errors.Is(err, ErrDiverged) {
 		t.filter.diverge(err)
 	}
@@ -58,7 +58,7 @@ func ballotOf(rpc *raft.RPC) (ballot, bool) {
 // refusesVote refuses votes that raft would grant but this gateway must not. After its card was replaced or
 // restored from an older image, it may lack entries that it has confirmed. Its vote could then elect a leader
 // that never had them.
-func (t *transport) refusesVote(rpc *raft.RPC, b ballot) bool {
+func (t *raftTransport) refusesVote(rpc *raft.RPC, b ballot) bool {
 	yes, term := t.filter.mayVote(b)
 	switch {
 	case yes:

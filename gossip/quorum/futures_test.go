@@ -145,7 +145,7 @@ func TestReplacedLeaderStops(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		h := &blockingLog{message: "raft: peer has newer term, stopping replication", reached: make(chan struct{}), released: make(chan struct{})}
 		net := newNetwork()
-		open := func(name string, log *slog.Logger) (*Config, *transport) {
+		open := func(name string, log *slog.Logger) (*Config, *raftTransport) {
 			c := &Config{Name: name, Address: name + ":9000", Port: net.listen(t, name, name+":9000"), Profile: Wired(), Logger: log}
 			book := &addressBook{self: name, at: map[string]string{"a": "a:9000", "b": "b:9000"}}
 			tr := newTransport(c, newStreamLayer(c), book, noFilter{})

@@ -122,7 +122,7 @@ func (h *heartbeats) lastOfLeader() (raft.AppendEntriesRequest, bool) {
 }
 
 // AppendEntries implements raft.Transport. A heartbeat that need not be sent counts as answered.
-func (t *transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
 	if t.filter.hasPassed(r.Term) {
 		return errFormerTerm
 	}
@@ -144,7 +144,7 @@ func (t *transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r *ra
 }
 
 // SetHeartbeatHandler implements raft.Transport. Raft calls it once, before anything runs.
-func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
+func (t *raftTransport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	t.heartbeats.handler = handle
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
 		handle(rpc)
@@ -154,7 +154,7 @@ func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 
 // repeatHeartbeats gives this gateway's raft the leader's last heartbeat again, as long as the leader counts
 // as alive. That changes nothing but the time of the last contact.
-func (t *transport) repeatHeartbeats() {
+func (t *raftTransport) repeatHeartbeats() {
 	h := &t.heartbeats
 	next := time.NewTimer(h.step)
 	defer next.Stop()

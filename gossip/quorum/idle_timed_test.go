@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -25,7 +25,7 @@ func TestTimedIdle(t *testing.T) {
 	defer cancel()
 	s := newSite(t, 3)
 	for _, name := range names(3) {
-		p, err := port.Listen("127.0.0.1:0", key, name)
+		p, err := transport.Listen("127.0.0.1:0", key, name)
 		if err != nil {
 			t.Fatal(err)
 		}

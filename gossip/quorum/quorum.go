@@ -31,7 +31,7 @@ type Quorum struct {
 	stopped  chan struct{} // closed when Run begins to stop
 	ended    chan struct{} // closed when Run ends; raft answers no request after that
 	raft     *raft.Raft    // read it through running
-	trans    *transport
+	trans    *raftTransport
 	client   *client
 	notifier *notifier
 

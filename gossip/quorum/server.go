@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // serve accepts connections of other gateways until ctx ends. The port limits their number.
@@ -35,7 +35,7 @@ func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	var write sync.Mutex
-	peer := port.PeerName(conn)
+	peer := transport.PeerName(conn)
 	in, slots := bufio.NewReader(conn), make(chan struct{}, connRequestsMax)
 	for {
 		slots <- struct{}{}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // streamLayer implements raft.StreamLayer on the site port.
@@ -54,7 +54,7 @@ func (s *streamLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Co
 func dialPeer(ctx context.Context, p Port, name, addr, protocol string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	c, err := port.DialGateway(ctx, p.Dial, name, addr, protocol)
+	c, err := transport.DialGateway(ctx, p.Dial, name, addr, protocol)
 	if err != nil {
 		return nil, fmt.Errorf("gateway %s at %s: %w", name, addr, err)
 	}
@@ -76,7 +76,7 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.track(c, port.PeerName(c))
+	return s.track(c, transport.PeerName(c))
 }
 
 // Addr implements net.Listener. It returns the address that other gateways use.

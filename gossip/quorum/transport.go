@@ -11,9 +11,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// transport wraps raft's transport. It checks incoming requests before they reach
+// raftTransport wraps raft's transport. It checks incoming requests before they reach
 // raft's main loop, and can make this gateway's raft stand for election.
-type transport struct {
+type raftTransport struct {
 	*raft.NetworkTransport
 	in     chan raft.RPC
 	done   chan struct{}
@@ -46,8 +46,8 @@ type rpcFilter interface {
 // and can't be shut down.
 const rpcsInFlight = 1
 
-func newTransport(c *Config, s *streamLayer, book *addressBook, filter rpcFilter) *transport {
-	t := &transport{filter: filter, in: make(chan raft.RPC), done: make(chan struct{}), heartbeats: newHeartbeats(c)}
+func newTransport(c *Config, s *streamLayer, book *addressBook, filter rpcFilter) *raftTransport {
+	t := &raftTransport{filter: filter, in: make(chan raft.RPC), done: make(chan struct{}), heartbeats: newHeartbeats(c)}
 	s.closed = t.heartbeats.noteClosed
 	t.NetworkTransport = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: book, Logger: newRaftLog(c.Logger), Stream: s, MaxPool: 3, MaxRPCsInFlight: rpcsInFlight, Timeout: c.Profile.RPC})
@@ -55,7 +55,7 @@ func newTransport(c *Config, s *streamLayer, book *addressBook, filter rpcFilter
 }
 
 // start starts the goroutines that pass requests and repeat heartbeats.
-func (t *transport) start() {
+func (t *raftTransport) start() {
 	t.wg.Go(t.repeatHeartbeats)
 	t.wg.Go(func() {
 		for {
@@ -70,7 +70,7 @@ func (t *transport) start() {
 }
 
 // pass gives a request to raft, unless the rpcFilter refuses it.
-func (t *transport) pass(rpc raft.RPC) {
+func (t *raftTransport) pass(rpc raft.RPC) {
 	if b, ok := ballotOf(&rpc); ok { // in a goroutine: mayVote may send requests to other gateways
 		t.heartbeats.resume(raft.ServerID(b.candidate)) // the candidate misses its leader, which may be this gateway
 		t.wg.Go(func() {
@@ -89,7 +89,7 @@ func (t *transport) pass(rpc raft.RPC) {
 	t.hand(rpc)
 }
 
-func (t *transport) hand(rpc raft.RPC) {
+func (t *raftTransport) hand(rpc raft.RPC) {
 	select {
 	case t.in <- rpc:
 	case <-t.done:
@@ -98,7 +98,7 @@ func (t *transport) hand(rpc raft.RPC) {
 
 // RequestVote implements raft.Transport. It prevents this gateway from standing in a term in which it may
 // have voted. In this case it answers with the first term that is safe, and raft continues from there.
-func (t *transport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
+func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
 	if yes, term := t.filter.mayStand(r.Term); !yes {
 		*a = raft.RequestVoteResponse{RPCHeader: rpcHeader, Term: term}
 		return nil
@@ -115,7 +115,7 @@ func (t *transport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft
 var errFormerTerm = errors.New("this gateway is in a later term")
 
 // InstallSnapshot implements raft.Transport.
-func (t *transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, r *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, r *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
 	if t.filter.hasPassed(r.Term) {
 		return errFormerTerm
 	}
@@ -124,12 +124,12 @@ func (t *transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, r *
 
 // startElection makes this gateway's raft stand for election at once, like the target of a
 // leadership transfer. The other voters then vote although they know a leader.
-func (t *transport) startElection(ctx context.Context) error {
+func (t *raftTransport) startElection(ctx context.Context) error {
 	return t.callOwn(ctx, &raft.TimeoutNowRequest{RPCHeader: rpcHeader})
 }
 
 // callOwn gives a request to this gateway's raft, and waits for the answer.
-func (t *transport) callOwn(ctx context.Context, request any) error {
+func (t *raftTransport) callOwn(ctx context.Context, request any) error {
 	answered := make(chan raft.RPCResponse, 1)
 	select {
 	case t.in <- raft.RPC{Command: request, RespChan: answered}:
@@ -149,10 +149,10 @@ func (t *transport) callOwn(ctx context.Context, request any) error {
 }
 
 // Consumer implements raft.Transport.
-func (t *transport) Consumer() <-chan raft.RPC { return t.in }
+func (t *raftTransport) Consumer() <-chan raft.RPC { return t.in }
 
 // Close implements raft.WithClose.
-func (t *transport) Close() error {
+func (t *raftTransport) Close() error {
 	if retry.IsReady(t.done) {
 		return nil
 	}

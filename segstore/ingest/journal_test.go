@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -426,7 +426,7 @@ func TestGreedySenderWaitsAlone(t *testing.T) {
 		noWait, cancel := context.WithCancel(t.Context())
 		cancel()
 		offer := func(user, client string) error {
-			sender := &Sender{noWait, share.Holder{User: user}, client}
+			sender := &Sender{noWait, quota.Holder{User: user}, client}
 			return acc.Append(sender, metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 1000)}, nil, 0)
 		}
 		for range 2 { // the overdraft ends with the answers

@@ -3,7 +3,7 @@ package ingest
 import (
 	"context"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/segstore/batch"
 )
 
@@ -12,7 +12,7 @@ import (
 // messages.
 type Sender struct {
 	context.Context
-	Holder share.Holder
+	Holder quota.Holder
 	Client string
 }
 
@@ -31,7 +31,7 @@ type overdraft map[account]int
 // account is a client, a holder with all its clients, or all holders.
 type account struct {
 	limit  int
-	holder share.Holder
+	holder quota.Holder
 	client string
 }
 

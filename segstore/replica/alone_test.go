@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/await"
-	solo "cistern/gossip/controller/standalone"
+	"cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -45,9 +45,9 @@ func (g *loneGateway) openStore() {
 }
 
 func (g *loneGateway) start() {
-	q := solo.New(solo.Config{Streams: g.store.Streams(), Epoch: func(p metadata.PartitionID) int32 { return g.store.Log(p).Epoch() }})
+	q := standalone.New(standalone.Config{Streams: g.store.Streams(), Epoch: func(p metadata.PartitionID) int32 { return g.store.Log(p).Epoch() }})
 	g.s = NewManager(Config{Store: g.store, Controller: q, IsAlone: true})
-	await.NoError(g.t, errors.Join(g.s.Registered(solo.Node, solo.Incarnation), g.s.Apply(q.Image())))
+	await.NoError(g.t, errors.Join(g.s.Registered(standalone.Node, standalone.Incarnation), g.s.Apply(q.Image())))
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	for _, run := range []func(context.Context) error{g.store.Run, g.s.Run} {

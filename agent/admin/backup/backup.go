@@ -24,7 +24,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
-	settings "cistern/agent/config/siteconfig"
+	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/human"
 )
@@ -44,10 +44,10 @@ const (
 
 // Backup is the content of a backup.
 type Backup struct {
-	Manifest Manifest          `json:"manifest"`
-	Config   settings.Snapshot `json:"config"`
-	Users    []byte            `json:"users"` // a password file, with the names of removed users
-	Local    []config.Text     `json:"local"`
+	Manifest Manifest            `json:"manifest"`
+	Config   siteconfig.Snapshot `json:"config"`
+	Users    []byte              `json:"users"` // a password file, with the names of removed users
+	Local    []config.Text       `json:"local"`
 }
 
 // Manifest describes a backup.
@@ -60,7 +60,7 @@ type Manifest struct {
 
 // New returns the backup of a running gateway. list needs its hashes. Users that lack a valid signature are left out.
 func New(g *config.Gateway, layers config.Layers, list *users.List) (*Backup, error) {
-	snapshot, err := settings.NewSnapshot(layers, g.Data)
+	snapshot, err := siteconfig.NewSnapshot(layers, g.Data)
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +84,7 @@ func (b *Backup) Write(w io.Writer) error {
 	}
 	files := map[string][]byte{manifestFile: append(manifest, '\n'), ConfigFile: []byte(b.Config.Text), UsersFile: b.Users}
 	for name, content := range b.Config.Files {
-		files[settings.SnapshotDir+path.Base(name)] = content
+		files[siteconfig.SnapshotDir+path.Base(name)] = content
 	}
 	for _, t := range b.Local {
 		files[localDir+filepath.Base(t.Name)] = []byte(t.Text)
@@ -114,7 +114,7 @@ func Read(r io.Reader) (*Backup, error) {
 			return nil, fmt.Errorf("it is no backup: it has no %s", name)
 		}
 	}
-	b := &Backup{Config: settings.Snapshot{Text: string(files[ConfigFile]), Files: map[string][]byte{}}, Users: files[UsersFile]}
+	b := &Backup{Config: siteconfig.Snapshot{Text: string(files[ConfigFile]), Files: map[string][]byte{}}, Users: files[UsersFile]}
 	if err := json.Unmarshal(files[manifestFile], &b.Manifest); err != nil {
 		return nil, fmt.Errorf("%s: %w", manifestFile, err)
 	}
@@ -122,7 +122,7 @@ func Read(r io.Reader) (*Backup, error) {
 		return nil, fmt.Errorf("it has format %d, and this version reads format %d", b.Manifest.Format, format)
 	}
 	for name, content := range files {
-		if base, ok := strings.CutPrefix(name, settings.SnapshotDir); ok {
+		if base, ok := strings.CutPrefix(name, siteconfig.SnapshotDir); ok {
 			b.Config.Files[base] = content
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 )
 
 // journalLines is the number of lines that Journal writes.
@@ -19,7 +19,7 @@ const journalLines = "5000"
 // Journal writes the latest lines that systemd has of the service cistern, also of earlier runs.
 func Journal(ctx context.Context, w io.Writer) error {
 	c := exec.CommandContext(ctx, "journalctl", "--unit", "cistern", "--lines", journalLines, "--no-pager", "--output", "short-iso", "--quiet")
-	text, err := owner.AsRoot(c.Output)
+	text, err := privdrop.AsRoot(c.Output)
 	if len(text) == 0 && ctx.Err() == nil {
 		return errors.New("systemd has no log of a service named cistern that this user may read; otherwise the log is where the standard error of `cistern run` goes")
 	}

@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -22,7 +22,7 @@ import (
 const readBytesMin, readBytesMax, readBytesTotal = 4 << 10, 64 << 10, 1 << 20
 
 // Emit takes one record. An error ends the tail.
-type Emit = func(*status.TailRecord) error
+type Emit = func(*api.TailRecord) error
 
 // Source has the records of a gateway.
 type Source struct {
@@ -30,7 +30,7 @@ type Source struct {
 	// SiteStreams returns the streams of the site, or none if the gateway is no member of one. Log opens their partitions.
 	SiteStreams func() []metadata.StreamConfig
 	Log         func(metadata.PartitionID) (fanout.Log, error)
-	Quarantine  func(context.Context, status.TailQuery, Emit) error // the tail of metadata.QuarantineStream
+	Quarantine  func(context.Context, api.TailQuery, Emit) error // the tail of metadata.QuarantineStream
 }
 
 // tail reads for one request.
@@ -73,12 +73,12 @@ var errEnough = errors.New("enough")
 const retryPause = 5 * time.Second
 
 // Tail emits the records that q selects. On a site it has the records of all partitions, also of those without a replica here.
-func (s *Source) Tail(ctx context.Context, q status.TailQuery, emit Emit) error {
+func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 	read, left := s.tailStreams, q.Count
 	if q.Stream == metadata.QuarantineStream {
 		read = s.Quarantine
 	}
-	err := read(ctx, q, func(r *status.TailRecord) error {
+	err := read(ctx, q, func(r *api.TailRecord) error {
 		if err := emit(r); err != nil {
 			return err
 		}
@@ -108,7 +108,7 @@ const (
 func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 	ctx, cancel := context.WithTimeout(ctx, recentTimeout)
 	defer cancel()
-	logs, _ := s.tailedLogs(&status.TailQuery{Follow: true}) // with Follow there is no error
+	logs, _ := s.tailedLogs(&api.TailQuery{Follow: true}) // with Follow there is no error
 	topics := map[string]string{}
 	for id, log := range logs {
 		if metadata.IsReserved(id.Stream) || metadata.IsOfDownlink(id.Stream) {
@@ -116,7 +116,7 @@ func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 		}
 		end := log.HighWatermark()
 		last := &Range{Log: log, Partition: id, Next: max(log.StartOffset(), end-recentRecords), End: end}
-		_ = last.Emit(ctx, "#", func(r *status.TailRecord) error {
+		_ = last.Emit(ctx, "#", func(r *api.TailRecord) error {
 			if time.Since(r.Time) < recentAge && len(topics) < recentTopics && len(r.Topic) <= recentTopicBytes {
 				topics[r.Topic] = id.Stream
 			}
@@ -127,7 +127,7 @@ func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 }
 
 // tailStreams is Tail for the streams in the journal.
-func (s *Source) tailStreams(ctx context.Context, q status.TailQuery, emit Emit) error {
+func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) error {
 	t := &tail{filter: q.Filter, emit: emit}
 	logs, err := s.tailedLogs(&q)
 	if err != nil {
@@ -159,7 +159,7 @@ func (s *Source) tailStreams(ctx context.Context, q status.TailQuery, emit Emit)
 
 // tailedLogs returns the logs of the partitions in q. It opens those of the site at the same time, since the first answer of
 // another gateway can take some time. A tail that follows the records goes on without the partitions that no gateway can read.
-func (s *Source) tailedLogs(q *status.TailQuery) (map[metadata.PartitionID]fanout.Log, error) {
+func (s *Source) tailedLogs(q *api.TailQuery) (map[metadata.PartitionID]fanout.Log, error) {
 	logs := map[metadata.PartitionID]fanout.Log{}
 	for _, log := range s.Store.Logs() {
 		if isTailed(log.Partition().Stream, q) {
@@ -196,7 +196,7 @@ func (s *Source) tailedLogs(q *status.TailQuery) (map[metadata.PartitionID]fanou
 }
 
 // isTailed reports whether q includes a stream. Streams that were set aside count under their former names.
-func isTailed(name string, q *status.TailQuery) bool {
+func isTailed(name string, q *api.TailQuery) bool {
 	switch {
 	case metadata.IsTable(name):
 		return false
@@ -361,14 +361,14 @@ func (t *tail) emitBatch(l *Range, b []byte) error {
 }
 
 // Record returns a stored record for output. It copies the record's bytes.
-func Record(p metadata.PartitionID, r *batch.Record) *status.TailRecord {
-	out := &status.TailRecord{
+func Record(p metadata.PartitionID, r *batch.Record) *api.TailRecord {
+	out := &api.TailRecord{
 		Stream: p.Stream, Partition: p.Partition, Offset: r.Offset,
-		Time: time.UnixMilli(r.Timestamp).UTC(), Topic: message.TopicOf(r), Key: string(r.Key),
+		Time: time.UnixMilli(r.Timestamp).UTC(), Topic: record.TopicOf(r), Key: string(r.Key),
 	}
 	out.SetValue(r.Value)
 	for _, h := range r.Headers {
-		out.Headers = append(out.Headers, status.TailHeader{Key: h.Key, Value: string(h.Value)})
+		out.Headers = append(out.Headers, api.TailHeader{Key: h.Key, Value: string(h.Value)})
 	}
 	return out
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -40,7 +40,7 @@ func TestOrderByTime(t *testing.T) {
 	for _, size := range []int{1, 2 * readBytesMax} {
 		var got []int64
 		all := &tail{filter: "#"}
-		all.emit = func(r *status.TailRecord) error {
+		all.emit = func(r *api.TailRecord) error {
 			got = append(got, r.Time.UnixMilli())
 			held := 0
 			for _, l := range all.logs {

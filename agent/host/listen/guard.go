@@ -11,7 +11,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/host/process"
 	"cistern/agent/install/mosquitto"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/base/atomicfile"
 	"cistern/segstore"
@@ -79,7 +79,7 @@ const TakenFile = "port-taken"
 
 // Guard calls run, unless the package's service would take a port from another program.
 func Guard(c *config.Config, run func() error) error {
-	root := os.Getenv(update.RootEnv)
+	root := os.Getenv(upgrade.RootEnv)
 	if root == "" || !process.IsService() {
 		return run()
 	}

@@ -9,13 +9,13 @@ import (
 	"testing"
 
 	"cistern/agent/config"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/mqtt/mosquittotest"
 )
 
 func TestServiceLeavesPortsToOthers(t *testing.T) {
 	root := t.TempDir()
-	t.Setenv(update.RootEnv, root)
+	t.Setenv(upgrade.RootEnv, root)
 	t.Setenv("INVOCATION_ID", "1")
 	t.Setenv("NOTIFY_SOCKET", "/nowhere")
 	put := func(name, text string) {

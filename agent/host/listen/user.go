@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"strings"
 
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 )
 
 // portUser is the program that listens on an address.
@@ -32,14 +32,14 @@ func (p *portUser) String() string {
 	case p.pid != 0:
 		return fmt.Sprintf("%s (process %d)", p.name, p.pid)
 	case p.uid >= 0 && p.uid != overflowUID:
-		return "a program of the user " + owner.Name(p.uid)
+		return "a program of the user " + privdrop.Name(p.uid)
 	}
 	return "another program, which `sudo ss -lntup` names,"
 }
 
 // hasOpen reports whether the program has a file open. If its process is not known, it reports whether its user owns the file.
 func (p *portUser) hasOpen(file string) bool {
-	if uid, ok := owner.Of(file); p.pid == 0 {
+	if uid, ok := privdrop.Of(file); p.pid == 0 {
 		return ok && uid == p.uid
 	}
 	info, err := os.Stat(file)

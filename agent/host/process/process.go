@@ -10,15 +10,15 @@ import (
 	"runtime/metrics"
 	"syscall"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 // Status returns the memory and processor time of this process.
-func Status() status.Process {
+func Status() api.Process {
 	sample := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}
 	metrics.Read(sample)
 	rss, anonymous := residentBytes()
-	return status.Process{
+	return api.Process{
 		PID:            os.Getpid(),
 		RSSBytes:       rss,
 		AnonymousBytes: anonymous,

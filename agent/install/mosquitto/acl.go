@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"regexp"
 
-	access "cistern/bridge/auth/acl"
+	"cistern/bridge/auth/acl"
 )
 
 // tabBeforeTopic matches a rule such as "topic read<TAB>a/b". The gateway reads it as it was meant, but for Mosquitto the access
@@ -14,7 +14,7 @@ var tabBeforeTopic = regexp.MustCompile(`(?m)^ *(topic|pattern) +(read|write|rea
 
 // checkACL returns an error unless an ACL file is valid, and allows no more at a gateway than at a Mosquitto.
 func checkACL(f namedFile) error {
-	if err := access.Check(f.path, f.content); err != nil {
+	if err := acl.Check(f.path, f.content); err != nil {
 		return err
 	}
 	if at := tabBeforeTopic.FindIndex(f.content); at != nil {

@@ -15,7 +15,7 @@ import (
 	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/host/listen"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/sys"
 )
@@ -26,7 +26,7 @@ func (s *Service) Check(c config.Config) (running bool, errs []error) { return s
 
 // check is Check without the files in the folder staged, which Install shares with the service's user.
 func (s *Service) check(c config.Config, staged string) (running bool, errs []error) {
-	defer owner.Restore()()
+	defer privdrop.Restore()()
 	if err := s.Owner().EnterDir(c.Gateway.Data); err != nil {
 		return false, []error{err}
 	}
@@ -40,7 +40,7 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 		errs = append(errs, s.checkFolder("socket in [status]", filepath.Dir(c.Status.Socket)))
 	}
 	running, others := agent.CheckStart(c)
-	if uid, exists := owner.Of(c.Gateway.Data); !exists || uid != s.uid { // systemd changes that, or checkFolder has the fix
+	if uid, exists := privdrop.Of(c.Gateway.Data); !exists || uid != s.uid { // systemd changes that, or checkFolder has the fix
 		others = slices.DeleteFunc(others, func(err error) bool {
 			_, isFile := errors.AsType[*fs.PathError](err)
 			return isFile && errors.Is(err, fs.ErrPermission)
@@ -223,7 +223,7 @@ func (s *Service) allowLowPorts(allow bool) error {
 
 // resolve returns a path without links. Its end need not exist. It only reads names, so root may do it.
 func resolve(path string) string {
-	if real, err := owner.AsRoot(func() (string, error) { return filepath.EvalSymlinks(path) }); err == nil {
+	if real, err := privdrop.AsRoot(func() (string, error) { return filepath.EvalSymlinks(path) }); err == nil {
 		return real
 	}
 	if path == filepath.Dir(path) {

@@ -5,12 +5,12 @@ import (
 	"strings"
 
 	"cistern/agent"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 )
 
 // FindObstacle returns the reason why the service could not start now, or nil. It needs root, or the service's user.
 func (s *Service) FindObstacle() error {
-	c, err := owner.AsRoot(s.Load)
+	c, err := privdrop.AsRoot(s.Load)
 	if err != nil {
 		return err
 	}

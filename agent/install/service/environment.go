@@ -9,14 +9,14 @@ import (
 	"slices"
 	"strings"
 
-	owner "cistern/agent/host/privdrop"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/host/privdrop"
+	"cistern/agent/rollout/upgrade"
 )
 
 // commandVariables are the environment variables that the commands themselves, or the programs that they start, need.
 var commandVariables = []string{
 	"PATH", "HOME", "USER", "SUDO_USER", "SUDO_UID", "XDG_CONFIG_HOME", "TMPDIR", "TZ", "LANG", "LC_ALL", "TERM", "NO_COLOR", "EDITOR", "VISUAL",
-	"CISTERN_GATEWAY", "CISTERN_KEY_FILE", "CISTERN_OPERATOR_KEY", update.RootEnv,
+	"CISTERN_GATEWAY", "CISTERN_KEY_FILE", "CISTERN_OPERATOR_KEY", upgrade.RootEnv,
 	"INVOCATION_ID", "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC",
 }
 
@@ -26,7 +26,7 @@ var commandVariables = []string{
 //
 // It returns owner.ErrNotRootOnly if another user can change an EnvironmentFile=, since root's child processes get these variables.
 func (s *Service) UseEnvironment() error {
-	if !owner.IsRoot() || s.uid == 0 {
+	if !privdrop.IsRoot() || s.uid == 0 {
 		return nil
 	}
 	assignments := slices.Clone(s.unit["Environment"])
@@ -71,7 +71,7 @@ var (
 
 // readEnvironmentFile returns the assignments of a file, each as NAME=VALUE.
 func readEnvironmentFile(path string) (assignments []string, err error) {
-	if err := owner.CheckRootOnly(path); err != nil {
+	if err := privdrop.CheckRootOnly(path); err != nil {
 		return nil, err
 	}
 	text, err := os.ReadFile(path)

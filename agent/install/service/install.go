@@ -13,7 +13,7 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/sys"
 )
@@ -91,7 +91,7 @@ const fileMode, dirMode fs.FileMode = 0o640, 0o750
 // The new files are in the temporary folder staged while try runs. Their paths are not valid afterwards.
 func Stage(folder string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
 	return stage("", folder, files, func(c config.Config, staged string) error {
-		user := owner.Find(c.Gateway.Data)
+		user := privdrop.Find(c.Gateway.Data)
 		if user != nil { // it has to read the new files, as it will in folder
 			if err := share(staged, user.GID); err != nil {
 				return err

@@ -13,12 +13,12 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/host/listen"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/agent/host/process"
-	update "cistern/agent/rollout/upgrade"
-	status "cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/retry"
 )
@@ -49,11 +49,11 @@ type Service struct {
 // Find returns the installed service, or ErrNoPackage. Any user may call it. Tests name another root folder with the
 // environment variable update.RootEnv.
 func Find() (*Service, error) {
-	s := &Service{root: cmp.Or(os.Getenv(update.RootEnv), "/")}
+	s := &Service{root: cmp.Or(os.Getenv(upgrade.RootEnv), "/")}
 	s.Folder = s.Path(config.PackageFolder)
 	var err error
 	// Only root may be able to read a drop-in.
-	if s.unit, err = owner.AsRoot(func() (unit, error) { return readUnit(s.root, Unit) }); err != nil {
+	if s.unit, err = privdrop.AsRoot(func() (unit, error) { return readUnit(s.root, Unit) }); err != nil {
 		return nil, err
 	}
 	if _, err := os.Stat(s.Folder); len(s.unit) == 0 || err != nil {
@@ -84,7 +84,9 @@ func Find() (*Service, error) {
 }
 
 // Owner returns the service's user, with the groups that the unit gives it.
-func (s *Service) Owner() *owner.User { return &owner.User{UID: s.uid, GID: s.gid, Groups: s.groups} }
+func (s *Service) Owner() *privdrop.User {
+	return &privdrop.User{UID: s.uid, GID: s.gid, Groups: s.groups}
+}
 
 // AsUser calls f with the permissions of the service's user, if root runs this process: see owner.User.Do. Every use of the data
 // directory has to be in such a call.
@@ -107,13 +109,13 @@ func (s *Service) Load() (config.Config, error) {
 }
 
 // Client returns a client for the running gateway. It also works if the configuration has errors.
-func (s *Service) Client() (*status.Client, error) {
+func (s *Service) Client() (*api.Client, error) {
 	c, err := s.Load()
 	if c.Gateway.Data == "" {
 		return nil, err
 	}
 	socket, err := c.SocketPath()
-	return status.NewClient(socket), err
+	return api.NewClient(socket), err
 }
 
 // HasSystemd reports whether systemd runs on this computer, and systemctl reaches it. In a chroot it does not.
@@ -127,7 +129,7 @@ func (s *Service) HasSystemd() bool {
 
 // Systemctl runs systemctl, and returns its output. Without a running systemd only enable, disable and is-enabled work.
 func (s *Service) Systemctl(args ...string) (string, error) {
-	out, err := owner.AsRoot(exec.Command("systemctl", args...).CombinedOutput)
+	out, err := privdrop.AsRoot(exec.Command("systemctl", args...).CombinedOutput)
 	text := strings.TrimSpace(string(out))
 	if err != nil {
 		return text, fmt.Errorf("systemctl %s: %s", strings.Join(args, " "), cmp.Or(text, err.Error()))
@@ -235,7 +237,7 @@ func (s *Service) await(ctx context.Context, patience time.Duration) error {
 		case answered.IsZero() && time.Since(began) > answerMax:
 			return fmt.Errorf("the gateway has not started within %s: see `journalctl -u cistern`", answerMax)
 		case answered.IsZero() && c.IsSite():
-			if _, err := status.NewClient(socket).Status(ctx); err == nil {
+			if _, err := api.NewClient(socket).Status(ctx); err == nil {
 				answered = time.Now()
 			}
 		}

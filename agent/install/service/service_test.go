@@ -16,9 +16,9 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/agent/install/mosquitto"
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/porttest"
@@ -41,7 +41,7 @@ func newComputer(t *testing.T) *computer {
 	c := &computer{t, &Service{root: root}}
 	c.must(err, os.Chmod(root, 0o755))
 	t.Cleanup(func() { os.RemoveAll(root) })
-	t.Setenv(update.RootEnv, root)
+	t.Setenv(upgrade.RootEnv, root)
 	t.Setenv("PATH", c.Path("bin")+":"+os.Getenv("PATH"))
 	for _, assignment := range os.Environ() { // restores them after UseEnvironment
 		name, value, _ := strings.Cut(assignment, "=")
@@ -357,7 +357,7 @@ func TestUseEnvironment(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", name, got, value)
 		}
 	}
-	if c.must(os.Chown(c.Path("etc/env"), c.uid, 0)); !errors.Is(c.UseEnvironment(), owner.ErrNotRootOnly) {
+	if c.must(os.Chown(c.Path("etc/env"), c.uid, 0)); !errors.Is(c.UseEnvironment(), privdrop.ErrNotRootOnly) {
 		t.Error("root takes variables from a file of the service")
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	owner "cistern/agent/host/privdrop"
+	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/retry"
 )
@@ -130,8 +130,8 @@ func (s System) publicKeys() (PublicKeys, error) {
 		return nil, fmt.Errorf("this gateway accepts no updates: run `sudo install -m 644 %s /%s/` on it; `cistern update keygen` makes that file",
 			PublicFile, path.Dir(publicPath))
 	}
-	if owner.IsRoot() {
-		if err := owner.CheckRootOnly(file); err != nil {
+	if privdrop.IsRoot() {
+		if err := privdrop.CheckRootOnly(file); err != nil {
 			return nil, err
 		}
 	}

@@ -14,15 +14,15 @@ import (
 	"testing"
 	"testing/iotest"
 
-	owner "cistern/agent/host/privdrop"
-	update "cistern/agent/rollout/upgrade"
-	updatetest "cistern/agent/rollout/upgrade/upgradetest"
+	"cistern/agent/host/privdrop"
+	"cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade/upgradetest"
 	"cistern/gossip/base/await"
 )
 
 func newKeys(t *testing.T) (dir string) {
 	dir = t.TempDir()
-	await.NoError(t, update.WriteKeys(dir))
+	await.NoError(t, upgrade.WriteKeys(dir))
 	return dir
 }
 
@@ -30,17 +30,17 @@ func newKeys(t *testing.T) (dir string) {
 func signed(t *testing.T, keys, version, architecture string) ([]byte, string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "p.deb")
-	updatetest.WritePackage(t, path, version, architecture)
+	upgradetest.WritePackage(t, path, version, architecture)
 	content, err := os.ReadFile(path)
 	await.NoError(t, err)
-	return content, sign(t, keys, content, update.Namespace)
+	return content, sign(t, keys, content, upgrade.Namespace)
 }
 
 func sign(t *testing.T, keys string, content []byte, namespace string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "p.deb")
 	await.NoError(t, os.WriteFile(path, content, 0o600))
-	signer, err := update.ReadSigner(filepath.Join(keys, update.PrivateFile))
+	signer, err := upgrade.ReadSigner(filepath.Join(keys, upgrade.PrivateFile))
 	await.NoError(t, err)
 	signature, err := signer.Sign(path, namespace)
 	await.NoError(t, err)
@@ -63,29 +63,29 @@ func TestOpenSSH(t *testing.T) {
 			}
 		}
 		if kind == "ours" {
-			await.NoError(t, update.WriteKeys(dir))
+			await.NoError(t, upgrade.WriteKeys(dir))
 		} else {
 			shell(`ssh-keygen -q -N '' -f update.key -t ` + kind + `; echo "cistern namespaces=\"git,cistern-*\" $(cat update.key.pub)" >update.pub`)
 		}
-		await.NoError(t, os.WriteFile(filepath.Join(dir, "ours.sig"), []byte(sign(t, dir, []byte("package"), update.Namespace)), 0o600))
+		await.NoError(t, os.WriteFile(filepath.Join(dir, "ours.sig"), []byte(sign(t, dir, []byte("package"), upgrade.Namespace)), 0o600))
 		shell(`printf package >p; ssh-keygen -Y verify -f update.pub -I cistern -n cistern-update -s ours.sig <p
 			ssh-keygen -Y sign -n cistern-update -f update.key p`)
-		keys, err := update.ReadPublicKeys(filepath.Join(dir, update.PublicFile))
+		keys, err := upgrade.ReadPublicKeys(filepath.Join(dir, upgrade.PublicFile))
 		await.NoError(t, err)
-		signature, err := update.ReadSignature(filepath.Join(dir, "p"))
+		signature, err := upgrade.ReadSignature(filepath.Join(dir, "p"))
 		await.NoError(t, err)
-		if namespace, err := keys.Verify(filepath.Join(dir, "p"), signature); err != nil || namespace != update.Namespace {
+		if namespace, err := keys.Verify(filepath.Join(dir, "p"), signature); err != nil || namespace != upgrade.Namespace {
 			t.Errorf("%s: got the namespace %q, %v", kind, namespace, err)
 		}
 		_, err = keys.Verify(filepath.Join(dir, "p"), sign(t, dir, []byte("package"), "file"))
-		if isRestricted := kind != "ours"; errors.Is(err, update.ErrSignature) != isRestricted {
+		if isRestricted := kind != "ours"; errors.Is(err, upgrade.ErrSignature) != isRestricted {
 			t.Errorf("%s: another namespace: got %v, want an error: %t", kind, err, isRestricted)
 		}
 	}
 }
 
 func TestPublicKeysWithErrors(t *testing.T) {
-	line, err := os.ReadFile(filepath.Join(newKeys(t), update.PublicFile))
+	line, err := os.ReadFile(filepath.Join(newKeys(t), upgrade.PublicFile))
 	await.NoError(t, err)
 	key := strings.TrimPrefix(string(line), "cistern ")
 	for text, want := range map[string]string{
@@ -96,7 +96,7 @@ func TestPublicKeysWithErrors(t *testing.T) {
 		`me valid-before="20200101" ` + key:   "is not supported",
 		`me namespaces="*,!cistern-*" ` + key: "is not supported",
 	} {
-		if _, err := update.ParsePublicKeys("f", []byte(text)); !strings.Contains(fmt.Sprint(err), want) {
+		if _, err := upgrade.ParsePublicKeys("f", []byte(text)); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%q: got %v, want %q", text, err, want)
 		}
 	}
@@ -105,17 +105,17 @@ func TestPublicKeysWithErrors(t *testing.T) {
 // The signature for a downgrade is void once it was used, also when the gateway is back at the same version.
 func TestDowngradeCannotBeReplayed(t *testing.T) {
 	keys := newKeys(t)
-	s := updatetest.Start(t, "2.0", keys, func(string) string { return "" })
+	s := upgradetest.Start(t, "2.0", keys, func(string) string { return "" })
 	install := func(content []byte, signature, version string) {
 		t.Helper()
 		await.NoError(t, s.Receive(t.Context(), bytes.NewReader(content), signature))
 		await.NoError(t, s.Install(t.Context(), version))
-		await.True(t, func() bool { return s.Last().Result == update.Good }, "version %s", version)
+		await.True(t, func() bool { return s.Last().Result == upgrade.Good }, "version %s", version)
 	}
 	now, err := s.Installed(t.Context())
 	await.NoError(t, err)
 	older, _ := signed(t, keys, "1.0", "arm64")
-	downgrade := sign(t, keys, older, update.DowngradeNamespace(now.Installation))
+	downgrade := sign(t, keys, older, upgrade.DowngradeNamespace(now.Installation))
 	install(older, downgrade, "1.0")
 	newer, signature := signed(t, keys, "2.0", "arm64")
 	install(newer, signature, "2.0")
@@ -125,24 +125,24 @@ func TestDowngradeCannotBeReplayed(t *testing.T) {
 }
 
 func TestRootTrustsOnlyItsOwnKeys(t *testing.T) {
-	if !owner.IsRoot() {
+	if !privdrop.IsRoot() {
 		t.Skip("needs root")
 	}
 	for _, name := range []string{"etc/cistern", "etc/cistern/update.pub"} {
 		keys := newKeys(t)
-		s := updatetest.Start(t, "1.0", keys, func(string) string { return "" })
+		s := upgradetest.Start(t, "1.0", keys, func(string) string { return "" })
 		await.NoError(t, os.Chown(filepath.Join(string(s), name), 65534, 65534))
-		if err := s.Verify(t.Context(), "", ""); !errors.Is(err, owner.ErrNotRootOnly) {
-			t.Errorf("%s belongs to the service: got %v, want %v", name, err, owner.ErrNotRootOnly)
+		if err := s.Verify(t.Context(), "", ""); !errors.Is(err, privdrop.ErrNotRootOnly) {
+			t.Errorf("%s belongs to the service: got %v, want %v", name, err, privdrop.ErrNotRootOnly)
 		}
 	}
 }
 
 func TestKeysAreNotReplaced(t *testing.T) {
-	for _, removed := range []string{update.PrivateFile, update.PublicFile} {
+	for _, removed := range []string{upgrade.PrivateFile, upgrade.PublicFile} {
 		keys := newKeys(t)
 		await.NoError(t, os.Remove(filepath.Join(keys, removed)))
-		err := update.WriteKeys(keys)
+		err := upgrade.WriteKeys(keys)
 		if left, _ := os.ReadDir(keys); !errors.Is(err, fs.ErrExist) || len(left) != 1 {
 			t.Errorf("without %s: got %v and the files %v, want fs.ErrExist and no new file", removed, err, left)
 		}
@@ -164,7 +164,7 @@ func TestReadPackage(t *testing.T) {
 	}
 	for _, compression := range []string{"none", "zstd", "xz", "gzip"} {
 		build("cistern", compression)
-		if p, err := update.ReadPackage(path); err != nil || p != (update.Package{Version: "1:1.0~rc1+2", Architecture: "armhf"}) {
+		if p, err := upgrade.ReadPackage(path); err != nil || p != (upgrade.Package{Version: "1:1.0~rc1+2", Architecture: "armhf"}) {
 			t.Errorf("%s: got %+v, %v", compression, p, err)
 		}
 	}
@@ -172,12 +172,12 @@ func TestReadPackage(t *testing.T) {
 	await.NoError(t, err)
 	for size := info.Size() - 2; size >= 0; size-- { // the last byte may be padding
 		await.NoError(t, os.Truncate(path, size))
-		if _, err := update.ReadPackage(path); !errors.Is(err, update.ErrTruncated) && !errors.Is(err, update.ErrNotPackage) {
+		if _, err := upgrade.ReadPackage(path); !errors.Is(err, upgrade.ErrTruncated) && !errors.Is(err, upgrade.ErrNotPackage) {
 			t.Fatalf("the first %d bytes: got %v, want that the package is incomplete", size, err)
 		}
 	}
 	build("mosquitto", "gzip")
-	if _, err := update.ReadPackage(path); err == nil || !strings.Contains(err.Error(), `"mosquitto", not cistern`) {
+	if _, err := upgrade.ReadPackage(path); err == nil || !strings.Contains(err.Error(), `"mosquitto", not cistern`) {
 		t.Errorf("got %v, want the name of the other package", err)
 	}
 }
@@ -185,7 +185,7 @@ func TestReadPackage(t *testing.T) {
 // A package that Receive refuses can't be installed, and takes no memory.
 func TestReceiveRefuses(t *testing.T) {
 	keys := newKeys(t)
-	s := updatetest.Start(t, "1.10", keys, func(string) string { return "" })
+	s := upgradetest.Start(t, "1.10", keys, func(string) string { return "" })
 	good, signature := signed(t, keys, "1.11", "arm64")
 	changed := bytes.Clone(good)
 	changed[len(changed)-1] ^= 1
@@ -197,14 +197,14 @@ func TestReceiveRefuses(t *testing.T) {
 		file            io.Reader
 		signature, want string
 	}{
-		"changed":           {bytes.NewReader(changed), signature, update.ErrSignature.Error()},
-		"another key":       {bytes.NewReader(good), stranger, update.ErrSignature.Error()},
+		"changed":           {bytes.NewReader(changed), signature, upgrade.ErrSignature.Error()},
+		"another key":       {bytes.NewReader(good), stranger, upgrade.ErrSignature.Error()},
 		"no signature":      {bytes.NewReader(good), "", "not a signature"},
 		"interrupted":       {iotest.TimeoutReader(bytes.NewReader(good)), signature, "timeout"},
 		"older":             {bytes.NewReader(older), olderSignature, "add --downgrade 1.9"},
-		"another downgrade": {bytes.NewReader(older), sign(t, keys, older, update.DowngradeNamespace("")), "of another gateway"},
+		"another downgrade": {bytes.NewReader(older), sign(t, keys, older, upgrade.DowngradeNamespace("")), "of another gateway"},
 		"another namespace": {bytes.NewReader(good), sign(t, keys, good, "file"), "-n cistern-update"},
-		"another package":   {bytes.NewReader(other), sign(t, keys, other, update.Namespace), "not cistern"},
+		"another package":   {bytes.NewReader(other), sign(t, keys, other, upgrade.Namespace), "not cistern"},
 		"armhf":             {bytes.NewReader(armhf), armhfSignature, "this gateway needs arm64"},
 	} {
 		if err := s.Receive(t.Context(), test.file, test.signature); err == nil || !strings.Contains(err.Error(), test.want) {
@@ -222,7 +222,7 @@ func TestReceiveRefuses(t *testing.T) {
 
 func TestInstall(t *testing.T) {
 	keys, verdict := newKeys(t), make(chan string)
-	s := updatetest.Start(t, "1.0", keys, func(string) string { return <-verdict })
+	s := upgradetest.Start(t, "1.0", keys, func(string) string { return <-verdict })
 	file, signature := signed(t, keys, "1.1", "arm64")
 	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(file), signature))
 	if err := s.Install(t.Context(), "1.2"); err == nil {
@@ -233,7 +233,7 @@ func TestInstall(t *testing.T) {
 		t.Errorf("during the trial: got %v, want a refusal", err)
 	}
 	verdict <- "no network"
-	await.True(t, func() bool { return s.Last().Result == update.RolledBack }, "the rollback")
+	await.True(t, func() bool { return s.Last().Result == upgrade.RolledBack }, "the rollback")
 	if last := s.Last(); last.Version != "1.1" || last.Why != "no network" || last.At.IsZero() {
 		t.Errorf("got %+v, want version, reason and time", last)
 	}
@@ -244,10 +244,10 @@ func TestInstallWithoutInstaller(t *testing.T) {
 	root := t.TempDir()
 	inbox := filepath.Join(root, "run/cistern")
 	await.NoError(t, os.MkdirAll(inbox, 0o700))
-	updatetest.WritePackage(t, filepath.Join(inbox, "update.deb"), "1.1", "arm64")
+	upgradetest.WritePackage(t, filepath.Join(inbox, "update.deb"), "1.1", "arm64")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	err := update.System(root).Install(ctx, "1.1")
+	err := upgrade.System(root).Install(ctx, "1.1")
 	if _, missing := os.Stat(filepath.Join(inbox, "install")); err == nil || missing == nil {
 		t.Errorf("got %v, and the order is there: %t; want an error and no order", err, missing == nil)
 	}

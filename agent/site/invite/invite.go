@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	status "cistern/agent/api"
-	port "cistern/gossip/transport"
+	"cistern/agent/api"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -34,7 +34,7 @@ type Offer struct {
 
 	Site     string            `json:"site"`     // its name
 	SiteID   string            `json:"site_id"`  // "" if the site is not formed yet
-	Members  []status.Member   `json:"members"`  // Self is the host
+	Members  []api.Member      `json:"members"`  // Self is the host
 	Gateways map[string]string `json:"gateways"` // gossip addresses of the members that are in touch, by name
 	Revision int64             `json:"revision"` // of the site's settings; 0 for none
 
@@ -43,7 +43,7 @@ type Offer struct {
 
 // Host has the open invitations of a gateway. They end with its port.
 type Host struct {
-	Port    *port.Port
+	Port    *transport.Port
 	Address string // of Port, for other machines
 	Offer   func() (*Offer, error)
 	OnSend  func(to net.Addr) // called before an offer is sent; may be nil
@@ -110,8 +110,8 @@ var (
 
 // Fetch gets the offer of an invitation. own is the address from which this machine has reached the host.
 func Fetch(ctx context.Context, code Code) (offer *Offer, own string, err error) {
-	c, err := port.DialGuest(ctx, code.Address, code.key())
-	if errors.Is(err, port.ErrUnknownProtocol) || errors.Is(err, sitekey.ErrKeysDiffer) {
+	c, err := transport.DialGuest(ctx, code.Address, code.key())
+	if errors.Is(err, transport.ErrUnknownProtocol) || errors.Is(err, sitekey.ErrKeysDiffer) {
 		return nil, "", fmt.Errorf("%s: %w", code.Address, ErrEnded)
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/await"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -32,7 +32,7 @@ func TestCode(t *testing.T) {
 }
 
 func TestInvitation(t *testing.T) {
-	p, err := port.Listen("127.0.0.1:0", sitekey.Key{1}, "a")
+	p, err := transport.Listen("127.0.0.1:0", sitekey.Key{1}, "a")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"cistern/bridge/downlink"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/segstore/batch"
 )
 
@@ -54,12 +54,12 @@ func (o *Command) record(site string) *batch.Record {
 			r.Headers = append(r.Headers, batch.RecordHeader{Key: name, Value: []byte(value)})
 		}
 	}
-	add(true, message.HeaderReceipt, o.ID)
-	add(true, message.HeaderSite, site) // sites may share a topic
-	add(o.QoS != 1, message.HeaderQoS, strconv.Itoa(o.QoS))
-	add(o.Retain, message.HeaderRetain, "1")
-	add(o.Expiry > 0, message.HeaderExpiry, strconv.FormatInt(int64(o.Expiry/time.Second), 10))
-	add(o.Device != "", message.HeaderDevice, o.Device)
+	add(true, record.HeaderReceipt, o.ID)
+	add(true, record.HeaderSite, site) // sites may share a topic
+	add(o.QoS != 1, record.HeaderQoS, strconv.Itoa(o.QoS))
+	add(o.Retain, record.HeaderRetain, "1")
+	add(o.Expiry > 0, record.HeaderExpiry, strconv.FormatInt(int64(o.Expiry/time.Second), 10))
+	add(o.Device != "", record.HeaderDevice, o.Device)
 	return r
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/fleet"
-	centre "cistern/agent/uplink"
+	"cistern/agent/uplink"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/kafka"
@@ -44,7 +44,7 @@ func Open(c *config.Config) (*Sender, error) {
 	case !c.HasSiteName():
 		return nil, ErrNoSite
 	}
-	client, err := centre.KafkaClient(&c.Uplink, "desk")
+	client, err := uplink.KafkaClient(&c.Uplink, "desk")
 	if err != nil {
 		return nil, err
 	}

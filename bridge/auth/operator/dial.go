@@ -1,7 +1,7 @@
 package operator
 
 import (
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -13,9 +13,9 @@ const (
 
 // NewDialer returns a dialer for site ports, with the keys of the site, the newest first. On each connection it proves to have
 // the operator's key. If k is nil, it only has the site's key.
-func NewDialer(k *Key, siteKeys []sitekey.Key) (*port.Dialer, error) {
+func NewDialer(k *Key, siteKeys []sitekey.Key) (*transport.Dialer, error) {
 	if k == nil {
-		return port.NewDialer(siteKeys[0], guestName, siteKeys[1:]...)
+		return transport.NewDialer(siteKeys[0], guestName, siteKeys[1:]...)
 	}
-	return port.NewDialerOf(k.private, operatorName, siteKeys)
+	return transport.NewDialerOf(k.private, operatorName, siteKeys)
 }

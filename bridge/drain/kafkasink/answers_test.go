@@ -22,7 +22,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -287,7 +287,7 @@ func (c *testCentre) expectTimes(log *sinktest.Log) {
 	for _, r := range c.records(log.ID.Stream, log.ID.Partition) {
 		got := r.Timestamp.UnixMilli()
 		for _, h := range r.Headers {
-			if h.Key == message.HeaderTime {
+			if h.Key == record.HeaderTime {
 				got, _ = strconv.ParseInt(string(h.Value), 10, 64)
 			}
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/segstore/batch"
 )
 
@@ -42,7 +42,7 @@ func TestRecordIDs(t *testing.T) {
 		for _, r := range c.records(log.ID.Stream, 0) {
 			id := ""
 			for _, h := range r.Headers {
-				if h.Key == message.HeaderID {
+				if h.Key == record.HeaderID {
 					id = string(h.Value)
 				}
 			}

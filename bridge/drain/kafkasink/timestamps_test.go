@@ -16,7 +16,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -150,7 +150,7 @@ func TestOnlyRejectedTimestampsChange(t *testing.T) {
 							want = began
 							retimed++
 						}
-						hasHeader := slices.ContainsFunc(r.Headers, func(h kgo.RecordHeader) bool { return h.Key == message.HeaderTime })
+						hasHeader := slices.ContainsFunc(r.Headers, func(h kgo.RecordHeader) bool { return h.Key == record.HeaderTime })
 						if r.Timestamp.Sub(want).Abs() > time.Minute || hasHeader != isRetimed {
 							t.Errorf("the record of age %v arrived with age %v and headers %v; want it retimed: %t", ages[i], began.Sub(r.Timestamp), r.Headers, isRetimed)
 						}

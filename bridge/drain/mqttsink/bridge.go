@@ -10,7 +10,7 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	mqttmessage "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -66,13 +66,13 @@ func (s *Sink) remoteTopic(local string) (topic string, qos byte, ok bool) {
 	// A rule may name a $ topic, such as $aws/things/, but a device may not choose one, or pose as a gateway.
 	isReserved := strings.HasPrefix(topic, "$") && !strings.HasPrefix(rule.RemoteFilter(), "$")
 	isReport := strings.HasPrefix(topic, s.cfg.Prefix+metadata.StatusStream+"/")
-	isValid := mqttmessage.IsTopic(local) && isTopicName(topic)
+	isValid := record.IsTopic(local) && isTopicName(topic)
 	return topic, byte(rule.QoS), isValid && !isReserved && !isReport
 }
 
 // bridgedMessage returns a message as a bridge publishes it: with the properties that the device gave it, and none of Cistern's. The QoS
 // is at least 1, since a record counts as drained only when the broker has acknowledged it.
-func (c *conn) bridgedMessage(m *mqttmessage.Message, topic string, qos byte, now time.Time) *packet.Publish {
+func (c *conn) bridgedMessage(m *record.Message, topic string, qos byte, now time.Time) *packet.Publish {
 	p := m.Publish(now)
 	p.Topic, p.QoS = []byte(topic), max(1, min(qos, m.QoS, c.qos))
 	if c.role.Marks {
@@ -82,14 +82,14 @@ func (c *conn) bridgedMessage(m *mqttmessage.Message, topic string, qos byte, no
 }
 
 // bridged returns the PUBLISH packet of a record in a bridge, and sets f.topic. It returns nil and no error if the message has expired.
-func (p *publisher) bridged(r *record, f *flight, now time.Time) (*packet.Publish, error) {
-	local := mqttmessage.TopicOf(&r.Record)
+func (p *publisher) bridged(r *queuedRecord, f *flight, now time.Time) (*packet.Publish, error) {
+	local := record.TopicOf(&r.Record)
 	topic, qos, ok := p.conn.sink.remoteTopic(local)
 	if f.topic = topic; !ok {
 		return nil, errNotBridged
 	}
-	m := mqttmessage.FromRecord(p.partition, &r.Record, local)
-	if m.Expired(now) && !mqttmessage.IsCopy(&r.Record) {
+	m := record.FromRecord(p.partition, &r.Record, local)
+	if m.Expired(now) && !record.IsCopy(&r.Record) {
 		p.conn.sink.expired.Add(1)
 		return nil, nil
 	}
@@ -98,7 +98,7 @@ func (p *publisher) bridged(r *record, f *flight, now time.Time) (*packet.Publis
 		m.Properties.Remove(packet.MessageExpiryInterval)
 	}
 	for _, h := range r.Headers {
-		if h.Key == mqttmessage.HeaderReplayed || h.Key == mqttmessage.HeaderImported { // or a gateway there would execute old commands
+		if h.Key == record.HeaderReplayed || h.Key == record.HeaderImported { // or a gateway there would execute old commands
 			m.Properties.AddUser(h.Key, string(h.Value))
 		}
 	}

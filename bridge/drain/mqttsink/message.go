@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 
 	"cistern/bridge/mqtt/packet"
-	mqttmessage "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/segstore/batch"
 )
 
@@ -18,10 +18,10 @@ const suffixBase64 = "-base64"
 
 // message returns the PUBLISH packet of a record, without the retain flag, and sets f.topic. It returns nil for a record that is not
 // to be sent, with a *refusal if that is a fault.
-func (p *publisher) message(r *record, f *flight, now time.Time) (*packet.Publish, error) {
+func (p *publisher) message(r *queuedRecord, f *flight, now time.Time) (*packet.Publish, error) {
 	s := p.conn.sink
 	switch {
-	case mqttmessage.IsFrom(&r.Record, s.cfg.URL):
+	case record.IsFrom(&r.Record, s.cfg.URL):
 		return nil, nil
 	case s.cfg.isBridge():
 		return p.bridged(r, f, now)
@@ -31,7 +31,7 @@ func (p *publisher) message(r *record, f *flight, now time.Time) (*packet.Publis
 }
 
 // drained returns the PUBLISH packet with all parts of a record. It shares the memory of the record.
-func (p *publisher) drained(r *record, topic string, now time.Time) *packet.Publish {
+func (p *publisher) drained(r *queuedRecord, topic string, now time.Time) *packet.Publish {
 	publish := &packet.Publish{QoS: p.conn.qos, Topic: []byte(topic), Payload: r.Value}
 	if p.conn.version != packet.V5 {
 		return publish
@@ -43,12 +43,12 @@ func (p *publisher) drained(r *record, topic string, now time.Time) *packet.Publ
 		}
 	}
 	if len(r.Key) > 0 && topic != prefix+string(r.Key) {
-		addUser(publish, mqttmessage.PropertyKey, r.Key)
+		addUser(publish, record.PropertyKey, r.Key)
 	}
-	if !slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == mqttmessage.HeaderTime }) {
-		addUser(publish, mqttmessage.HeaderTime, strconv.AppendInt(nil, r.Timestamp, 10))
+	if !slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == record.HeaderTime }) {
+		addUser(publish, record.HeaderTime, strconv.AppendInt(nil, r.Timestamp, 10))
 	}
-	addUser(publish, mqttmessage.HeaderID, fmt.Appendf(nil, "%s/%d/%d", p.name, r.Epoch, r.Offset))
+	addUser(publish, record.HeaderID, fmt.Appendf(nil, "%s/%d/%d", p.name, r.Epoch, r.Offset))
 	p.conn.sink.cfg.Origin.Mark(publish)
 	return publish
 }
@@ -57,9 +57,9 @@ func (p *publisher) drained(r *record, topic string, now time.Time) *packet.Publ
 func (p *publisher) isImplied(h *batch.RecordHeader, topic string) bool {
 	cfg := &p.conn.sink.cfg
 	switch h.Key {
-	case mqttmessage.HeaderTopic:
+	case record.HeaderTopic:
 		return topic == cfg.Prefix+string(h.Value)
-	case mqttmessage.HeaderSite:
+	case record.HeaderSite:
 		return string(h.Value) == cfg.Site
 	}
 	return false
@@ -68,7 +68,7 @@ func (p *publisher) isImplied(h *batch.RecordHeader, topic string) bool {
 // addHeader adds a header of a record. If the header was an MQTT property of the device's message, it becomes the
 // same property, otherwise a user property. waited is the age of the record.
 func addHeader(p *packet.Publish, h *batch.RecordHeader, waited time.Duration) {
-	switch id := mqttmessage.PropertyOf(h.Key); id {
+	switch id := record.PropertyOf(h.Key); id {
 	case packet.CorrelationData:
 		p.Properties.SetField(id, h.Value)
 		return

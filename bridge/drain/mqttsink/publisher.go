@@ -72,7 +72,7 @@ func (p *publisher) Publish(q *queue) error {
 
 // send publishes a record, unless it is omitted, is too large for it, or is held until a later one was sent. It
 // returns an error only when ctx ends.
-func (p *publisher) send(ctx context.Context, r *record) (f *flight, err error) {
+func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *flight, err error) {
 	c, s := p.conn, p.conn.sink
 	f = &flight{offset: r.Offset, answer: make(chan error, 1)}
 	publish, unsendable := p.message(r, f, time.Now())

@@ -17,8 +17,8 @@ import (
 // windowBatches is the maximum number of batches in flight for each flow. It is high, since batches may be small.
 const windowBatches = 64
 
-// record is a record with the leader epoch of its batch.
-type record struct {
+// queuedRecord is a record with the leader epoch of its batch.
+type queuedRecord struct {
 	batch.Record
 	Epoch int32
 	// Alone is set if the centre has probably refused the record before. Later records should wait
@@ -133,8 +133,8 @@ func (q *queue) run(publish func(*queue) error) {
 // Records yields the queue's records, beginning with the first that the centre lacks. When
 // the queue is empty it yields nil once and waits. A record is valid until the next one. The
 // sequence ends with ctx, when the queue is closed, and before a batch that can't be unpacked.
-func (q *queue) Records(ctx context.Context) iter.Seq[*record] {
-	return func(yield func(*record) bool) {
+func (q *queue) Records(ctx context.Context) iter.Seq[*queuedRecord] {
+	return func(yield func(*queuedRecord) bool) {
 		for ctx.Err() == nil && q.open.Err() == nil {
 			if p, from, alone := q.take(); p != nil {
 				if !q.unpack(p, from, alone, yield) {
@@ -167,12 +167,12 @@ func (q *queue) take() (p *queuedBatch, from, alone int64) {
 }
 
 // unpack yields the records of a batch from an offset on. It returns false if Records has to end.
-func (q *queue) unpack(p *queuedBatch, from, alone int64, yield func(*record) bool) bool {
+func (q *queue) unpack(p *queuedBatch, from, alone int64, yield func(*queuedRecord) bool) bool {
 	if _, err := batch.Verify(p.bytes); err != nil {
 		q.recordsErr = &drain.Error{Kind: drain.Corrupt, Reason: "CHECKSUM", Err: err}
 		return false
 	}
-	next := record{Epoch: p.header.LeaderEpoch}
+	next := queuedRecord{Epoch: p.header.LeaderEpoch}
 	for r, err := range batch.Records(p.bytes, batch.DecodedBytesMax) {
 		if err != nil {
 			q.recordsErr = &drain.Error{Kind: drain.Refused, Reason: "UNDECODABLE", Err: err}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	mqttmessage "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // retainRetry is the time after which the retain flag is tried again at a broker that seemed to reject it.
@@ -77,12 +77,12 @@ func (r *retainSupport) shouldTryWithout(f *flight) bool {
 
 // shouldRetain reports whether the message of a record gets the retain flag, and sets f.triesWithoutRetain. It is called
 // right before the message is written.
-func (p *publisher) shouldRetain(r *record, f *flight) bool {
+func (p *publisher) shouldRetain(r *queuedRecord, f *flight) bool {
 	s := p.conn.sink
-	if !mqttmessage.IsRetained(&r.Record) || mqttmessage.IsCopy(&r.Record) || !p.conn.mayRetain(time.Now()) {
+	if !record.IsRetained(&r.Record) || record.IsCopy(&r.Record) || !p.conn.mayRetain(time.Now()) {
 		return false
 	}
-	local := mqttmessage.TopicOf(&r.Record)
+	local := record.TopicOf(&r.Record)
 	if !s.cfg.isBridge() && f.topic != s.replaceSpaces(s.cfg.Prefix+local) { // several topics may share a key
 		return false
 	}
@@ -96,7 +96,7 @@ func (p *publisher) shouldRetain(r *record, f *flight) bool {
 
 // brokerMayBeNewer reports whether a value from the broker may have replaced that of a record on site. Such a value is never sent
 // back, so no later record would repair the broker's retained message. local and remote are the record's topics.
-func (p *publisher) brokerMayBeNewer(r *record, local, remote string) bool {
+func (p *publisher) brokerMayBeNewer(r *queuedRecord, local, remote string) bool {
 	if back, rule := p.conn.sink.toLocal.Map(remote); rule == nil || back != local {
 		return false
 	}

@@ -15,7 +15,7 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
-	mqttmessage "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -71,12 +71,12 @@ type Config struct {
 	Role   func() Role // of a bridge; nil: the zero Role. It must not block
 	// Restorable yields the retained messages on site that a bridge publishes on each new connection: those whose records are drained.
 	// It may be nil.
-	Restorable iter.Seq[*mqttmessage.Message]
+	Restorable iter.Seq[*record.Message]
 
 	// LogEnd returns the offset behind the last record of a partition. It must be set if a topic is bridged both ways.
 	LogEnd func(metadata.PartitionID) int64
 
-	Origin mqttmessage.Origin // marks the messages; nil: they have no mark
+	Origin record.Origin // marks the messages; nil: they have no mark
 
 	Dial   client.Dialer
 	Logger *slog.Logger

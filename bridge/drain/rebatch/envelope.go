@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/segstore/batch"
 )
 
@@ -35,18 +35,18 @@ func (e *envelopes) wrap(r *batch.Raw, hasTime bool) (wrapped batch.Raw) {
 	if value == nil {
 		return *r
 	}
-	if own, ok := r.Header(message.HeaderTopic); ok {
+	if own, ok := r.Header(record.HeaderTopic); ok {
 		topic = own
 	}
-	site, _ := r.Header(message.HeaderSite)
+	site, _ := r.Header(record.HeaderSite)
 	v := envelope{Topic: string(topic), Time: time.UnixMilli(r.Timestamp).UTC().Format(timeLayout), Site: string(site)}
 	if !hasTime {
 		v.Clock = "unset"
 	}
 	switch {
-	case message.IsJSON(value):
+	case record.IsJSON(value):
 		v.Value = json.RawMessage(value)
-	case message.IsPlainText(value):
+	case record.IsPlainText(value):
 		v.Value = string(value)
 	default:
 		v.Base64 = value

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -209,11 +209,11 @@ func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
 		w := r.Record
 		var extra []batch.RecordHeader
 		if o.Identified {
-			extra = append(extra, batch.RecordHeader{Key: message.HeaderID, Value: fmt.Appendf(nil, "%s/%d/%d", o.Flow, r.epoch, w.Offset)})
+			extra = append(extra, batch.RecordHeader{Key: record.HeaderID, Value: fmt.Appendf(nil, "%s/%d/%d", o.Flow, r.epoch, w.Offset)})
 		}
 		isRetimed := o.Times.Now != 0 && (w.Timestamp < o.Times.Oldest || w.Timestamp > o.Times.Newest)
 		if (o.OwnTime || isRetimed) && r.hasTime {
-			extra = append(extra, batch.RecordHeader{Key: message.HeaderTime, Value: fmt.Append(nil, w.Timestamp)})
+			extra = append(extra, batch.RecordHeader{Key: record.HeaderTime, Value: fmt.Append(nil, w.Timestamp)})
 		}
 		const extraMax = 100
 		if len(got) == 1 && o.BytesMax > 0 && len(p.Bytes) > o.BytesMax-extraMax && len(got[0].Headers) == len(w.Headers) {

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"sync"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -252,12 +252,12 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 	all := w.extra[:0]
 	if o.Identified {
 		w.id = strconv.AppendInt(w.id[:w.prefix], w.raw.Offset, 10)
-		all = append(all, batch.RecordHeader{Key: message.HeaderID, Value: w.id})
+		all = append(all, batch.RecordHeader{Key: record.HeaderID, Value: w.id})
 	}
 	if o.addsTime(w.raw.Timestamp) && (w.hasTime || w.raw.Timestamp >= plausibleFrom) {
-		if _, has := w.raw.Header(message.HeaderTime); !has {
+		if _, has := w.raw.Header(record.HeaderTime); !has {
 			w.time = strconv.AppendInt(w.time[:0], w.raw.Timestamp, 10)
-			all = append(all, batch.RecordHeader{Key: message.HeaderTime, Value: w.time})
+			all = append(all, batch.RecordHeader{Key: record.HeaderTime, Value: w.time})
 		}
 	}
 	return all

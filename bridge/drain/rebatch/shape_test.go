@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -179,7 +179,7 @@ func TestDamage(t *testing.T) {
 func TestIdentified(t *testing.T) {
 	run, records := runOf(t, 3, 7)
 	for i := range records {
-		records[i].Headers = append(slices.Clip(records[i].Headers), batch.RecordHeader{Key: message.HeaderID, Value: fmt.Appendf(nil, "north/mqtt/4/3/%d", i)})
+		records[i].Headers = append(slices.Clip(records[i].Headers), batch.RecordHeader{Key: record.HeaderID, Value: fmt.Appendf(nil, "north/mqtt/4/3/%d", i)})
 	}
 	o := Options{Flow: "north/mqtt/4", Identified: true}
 	for name, tc := range map[string]struct {
@@ -238,7 +238,7 @@ func TestIdentifiedLarge(t *testing.T) {
 		}
 		if size < 999_900 {
 			for i := range records {
-				records[i].Headers = []batch.RecordHeader{{Key: message.HeaderID, Value: fmt.Appendf(nil, "%s/-1/%d", o.Flow, i)}}
+				records[i].Headers = []batch.RecordHeader{{Key: record.HeaderID, Value: fmt.Appendf(nil, "%s/-1/%d", o.Flow, i)}}
 			}
 		}
 		mustEqual(t, decodeAll(t, all), records)

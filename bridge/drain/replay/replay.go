@@ -12,8 +12,8 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
-	shape "cistern/bridge/drain/rebatch"
-	message "cistern/bridge/record"
+	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -249,7 +249,7 @@ func (s *search) progress() Progress {
 }
 
 func (r *Replay) newReader(ctx context.Context) *reader {
-	shared := &reader{ctx: ctx, from: math.MinInt64, to: math.MaxInt64, marker: []batch.RecordHeader{{Key: message.HeaderReplayed, Value: []byte(r.cfg.ID)}}}
+	shared := &reader{ctx: ctx, from: math.MinInt64, to: math.MaxInt64, marker: []batch.RecordHeader{{Key: record.HeaderReplayed, Value: []byte(r.cfg.ID)}}}
 	if !r.cfg.Since.IsZero() {
 		shared.from = r.cfg.Since.UnixMilli()
 	}
@@ -258,7 +258,7 @@ func (r *Replay) newReader(ctx context.Context) *reader {
 	}
 	// Both passes must select the same records, even if the clock is set in between. So the first correction of a boot stays.
 	began, boots := time.Now(), map[string]func() (int64, bool){}
-	shared.shaper = shape.New(shape.Config{Now: func() time.Time { return began }, BootAt: func(boot string) (int64, bool) {
+	shared.shaper = rebatch.New(rebatch.Config{Now: func() time.Time { return began }, BootAt: func(boot string) (int64, bool) {
 		if r.cfg.BootAt == nil {
 			return 0, false
 		}

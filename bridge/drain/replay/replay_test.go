@@ -22,7 +22,7 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -71,9 +71,9 @@ func newRig(t *testing.T, records int, limits pace.Config, mode kafkasink.Mode) 
 
 	random := rand.NewChaCha8([32]byte{})
 	for range records / 50 {
-		r.log.AppendRecords(t, 50, func(record *batch.Record) {
-			record.Key = make([]byte, 100) // so that a replay takes a while
-			random.Read(record.Key)
+		r.log.AppendRecords(t, 50, func(rec *batch.Record) {
+			rec.Key = make([]byte, 100) // so that a replay takes a while
+			random.Read(rec.Key)
 		})
 	}
 	r.live = sinktest.Start(t, sink, sinktest.Setup{Config: drain.Config{Limiter: limiter}}, r.log.Log)
@@ -111,11 +111,11 @@ func (r *rig) arrived() (original, replayed []string) {
 	ends, err := kadm.NewClient(r.client).ListEndOffsets(r.t.Context(), "mqtt")
 	await.NoError(r.t, err)
 	for int64(len(original)+len(replayed)) < ends["mqtt"][0].Offset {
-		for _, record := range r.client.PollFetches(r.t.Context()).Records() {
-			if len(record.Headers) > 0 && record.Headers[0].Key == message.HeaderReplayed {
-				replayed = append(replayed, string(record.Value))
+		for _, rec := range r.client.PollFetches(r.t.Context()).Records() {
+			if len(rec.Headers) > 0 && rec.Headers[0].Key == record.HeaderReplayed {
+				replayed = append(replayed, string(rec.Value))
 			} else {
-				original = append(original, string(record.Value))
+				original = append(original, string(rec.Value))
 			}
 		}
 	}
@@ -175,9 +175,9 @@ func TestRepeatsAreReportedWithoutSequenceNumbers(t *testing.T) {
 func TestRecordsThatAreNotSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, 200, pace.Config{}, kafkasink.ModeAuto)
-		r.log.AppendRecords(t, 1, func(record *batch.Record) {
-			record.Key = make([]byte, 20_000)
-			rand.NewChaCha8([32]byte{}).Read(record.Key)
+		r.log.AppendRecords(t, 1, func(rec *batch.Record) {
+			rec.Key = make([]byte, 20_000)
+			rand.NewChaCha8([32]byte{}).Read(rec.Key)
 		})
 		r.log.Fill(t, 1, 9)
 		r.until("the log is drained", r.isDrained)

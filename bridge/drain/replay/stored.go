@@ -3,7 +3,7 @@ package replay
 import (
 	"time"
 
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/segstore/batch"
 )
 
@@ -20,7 +20,7 @@ type Stored struct {
 
 // Describe returns what a log has stored. It reads two batches. bootAt is that of shape.Config.
 func Describe(log Log, bootAt func(boot string) (int64, bool)) (s Stored) {
-	shaper, start := shape.New(shape.Config{BootAt: bootAt}), log.StartOffset()
+	shaper, start := rebatch.New(rebatch.Config{BootAt: bootAt}), log.StartOffset()
 	s.HasRecords = log.HighWatermark() > start
 	if h, ok := headerAt(log, start, shaper); ok {
 		s.Oldest = time.UnixMilli(h.BaseTimestamp)
@@ -40,7 +40,7 @@ func Describe(log Log, bootAt func(boot string) (int64, bool)) (s Stored) {
 	return s
 }
 
-func headerAt(log Log, offset int64, shaper *shape.Shaper) (h batch.Header, ok bool) {
+func headerAt(log Log, offset int64, shaper *rebatch.Shaper) (h batch.Header, ok bool) {
 	b, err := log.Read(max(0, offset), nil, 1)
 	if err != nil {
 		return h, false

@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"cistern/bridge/drain"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -33,7 +33,7 @@ type reader struct {
 	ctx      context.Context // of the replay; drain.Log.Read has none
 	from, to int64           // the range, in ms since 1970; to is exclusive
 	marker   []batch.RecordHeader
-	shaper   *shape.Shaper
+	shaper   *rebatch.Shaper
 
 	mu      sync.Mutex
 	buf     []byte

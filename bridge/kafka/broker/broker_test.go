@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -121,7 +121,7 @@ func newTestServer(t *testing.T) *testServer {
 			}
 			return s.logs[p.Partition], nil
 		},
-		Shaper: shape.New(shape.Config{BootAt: func(string) (int64, bool) { return bootAt, true }}),
+		Shaper: rebatch.New(rebatch.Config{BootAt: func(string) (int64, bool) { return bootAt, true }}),
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	t.Cleanup(func() {

@@ -13,9 +13,9 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/kafka/group"
 	"cistern/bridge/mqtt"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/rpc"
 	"cistern/segstore/table"
 )
@@ -125,7 +125,7 @@ func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *km
 }
 
 // countPeer counts a connection of another gateway for the holder of its client. It returns false if that has to give way.
-func (s *Server) countPeer(ctx context.Context, c *client, h share.Holder) bool {
+func (s *Server) countPeer(ctx context.Context, c *client, h quota.Holder) bool {
 	address, _ := netip.ParseAddr(h.Address)
 	slot := s.peers.Add(address, c.End)
 	context.AfterFunc(ctx, slot.Remove)
@@ -199,7 +199,7 @@ func (f *forwarder) connect(ctx context.Context, to metadata.Member, from group.
 
 // dial connects to the server of another gateway.
 func (s *Server) dial(ctx context.Context, to metadata.Member, cfg kafka.Config) (*kafka.Conn, error) {
-	nc, err := port.DialGateway(ctx, s.cfg.Dial, to.Name, to.Address, Protocol) // within port.HandshakeTime
+	nc, err := transport.DialGateway(ctx, s.cfg.Dial, to.Name, to.Address, Protocol) // within port.HandshakeTime
 	if err != nil {
 		return nil, err
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	shape "cistern/bridge/drain/rebatch"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/drain/rebatch"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -42,7 +42,7 @@ func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, r
 }
 
 // answerFetch returns the response to a request. It calls written when the response has left, or the connection has ended.
-func (s *Server) answerFetch(ctx context.Context, c *client, h share.Holder, req *kmsg.FetchRequest, written func()) *fetchResponse {
+func (s *Server) answerFetch(ctx context.Context, c *client, h quota.Holder, req *kmsg.FetchRequest, written func()) *fetchResponse {
 	resp := &fetchResponse{FetchResponse: kmsg.NewFetchResponse(), isCommitted: req.IsolationLevel == 1, release: written}
 	partitions, code := c.fetchSession.update(req)
 	if code != 0 {
@@ -88,13 +88,13 @@ func (s *Server) answerFetch(ctx context.Context, c *client, h share.Holder, req
 type fetch struct {
 	server             *Server
 	client             *client
-	holder             share.Holder
+	holder             quota.Holder
 	all                []*fetched
 	bytesMin, bytesMax int
 	version            int16 // of the request
 
 	records []byte     // of all partitions; nil before the first read
-	memory  *share.Use // of records
+	memory  *quota.Use // of records
 	left    int        // room in records
 	bytes   int        // of records
 	isFull  bool       // some partition has records that don't fit
@@ -329,7 +329,7 @@ func (s *Server) replaceZstd(batches []byte) (out []byte) {
 			return append(out, batches...)
 		}
 		if h, _ := batch.ParseHeader(one); h.Codec() == metadata.CodecZstd {
-			if p, err := s.cfg.Shaper.Next(one, nil, shape.Options{Codecs: []metadata.Codec{metadata.CodecGzip}}); err == nil {
+			if p, err := s.cfg.Shaper.Next(one, nil, rebatch.Options{Codecs: []metadata.Codec{metadata.CodecGzip}}); err == nil {
 				one = p.Bytes
 				batch.Stamp(one, h.BaseOffset, h.LeaderEpoch)
 			}

@@ -20,9 +20,9 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/netutil/admission"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // Limits before the login.
@@ -72,7 +72,7 @@ type login struct {
 
 // opened counts a new connection. It returns nil if its address is refused.
 func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
-	c := &client{ServerConn: conn, isPeer: port.PeerName(conn.NetConn()) != ""}
+	c := &client{ServerConn: conn, isPeer: transport.PeerName(conn.NetConn()) != ""}
 	conn.State = c
 	if c.isPeer { // it has the site's key
 		c.login.who.Store(&identity{})
@@ -379,15 +379,15 @@ func (s *Server) report(c *client, kind, user, reason string) {
 }
 
 // reportShortage is the share.Limit.Report of all limits of the server.
-func (s *Server) reportShortage(shortage share.Shortage) {
+func (s *Server) reportShortage(shortage quota.Shortage) {
 	if s.cfg.Problems != nil {
 		s.cfg.Problems.Report(mqtt.ShareProblem(shortage))
 	}
 }
 
 // holderOf returns the holder of a client.
-func (s *Server) holderOf(c *client) share.Holder {
-	return share.HolderOf(s.provenUser(c), c.address())
+func (s *Server) holderOf(c *client) quota.Holder {
+	return quota.HolderOf(s.provenUser(c), c.address())
 }
 
 // provenUser returns the user of a client, or "". Without users, a name proves nothing unless it is in a certificate.

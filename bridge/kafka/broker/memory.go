@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 )
 
@@ -24,19 +24,19 @@ const (
 // a quarter of the rest. The other half is enough for responseBytesMin for each connection. But a response has at least one
 // batch, which may be larger. So if all memory is used, connections of the holder with the most are ended.
 type recordMemory struct {
-	pool *share.Pool
+	pool *quota.Pool
 	idle [responseClasses]sync.Pool // of *[]byte: buffers of responseBytesMin, twice that, and so on
 }
 
 const responseClasses = 8
 
-func newRecordMemory(report func(share.Shortage)) *recordMemory {
-	return &recordMemory{pool: share.NewPool("memory for Fetch responses that are not read", recordsBytesMax, readTime, report)}
+func newRecordMemory(report func(quota.Shortage)) *recordMemory {
+	return &recordMemory{pool: quota.NewPool("memory for Fetch responses that are not read", recordsBytesMax, readTime, report)}
 }
 
 // take returns an empty buffer for up to size bytes. It waits while responses with very large batches use all memory, and
 // returns nil if ctx ends. end ends the client's connection. The caller resizes the use after each read.
-func (m *recordMemory) take(ctx context.Context, h share.Holder, size int, end func()) ([]byte, *share.Use) {
+func (m *recordMemory) take(ctx context.Context, h quota.Holder, size int, end func()) ([]byte, *quota.Use) {
 	part := max(responseBytesMin, min(responseBytesMax, (recordsBytesMax/2-int(m.pool.Used()))/4))
 	class := 0
 	for class+1 < responseClasses && classBytes(class) < size && classBytes(class+1) <= part {
@@ -59,7 +59,7 @@ func (m *recordMemory) take(ctx context.Context, h share.Holder, size int, end f
 func classBytes(class int) int { return responseBytesMin << class }
 
 // give returns a buffer.
-func (m *recordMemory) give(b []byte, use *share.Use) {
+func (m *recordMemory) give(b []byte, use *quota.Use) {
 	if class := bits.Len(uint(cap(b)/responseBytesMin)) - 1; class < responseClasses && cap(b) == classBytes(class) {
 		m.idle[class].Put(&b)
 	}

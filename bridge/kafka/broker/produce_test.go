@@ -19,7 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/gossip/base/await"
-	solo "cistern/gossip/controller/standalone"
+	"cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -46,14 +46,14 @@ func newProduceGateway(t *testing.T, leader Leader) *produceGateway {
 	if err := store.PutStream(c); err != nil {
 		t.Fatal(err)
 	}
-	image := solo.New(solo.Config{Streams: store.Streams(), Epoch: func(metadata.PartitionID) int32 { return 0 }}).Image()
+	image := standalone.New(standalone.Config{Streams: store.Streams(), Epoch: func(metadata.PartitionID) int32 { return 0 }}).Image()
 	if leader == nil {
 		replicas := replica.NewManager(replica.Config{Store: store, IsAlone: true})
-		await.NoError(t, errors.Join(replicas.Registered(solo.Node, solo.Incarnation), replicas.Apply(image)))
+		await.NoError(t, errors.Join(replicas.Registered(standalone.Node, standalone.Incarnation), replicas.Apply(image)))
 		leader = replicas
 	}
 	g := &produceGateway{store: store, Server: New(Config{
-		Listener: Listener{Address: "127.0.0.1:0"}, Image: func() *metadata.Image { return image }, Self: func() metadata.NodeID { return solo.Node },
+		Listener: Listener{Address: "127.0.0.1:0"}, Image: func() *metadata.Image { return image }, Self: func() metadata.NodeID { return standalone.Node },
 		Leader: leader, Logger: slog.New(slog.DiscardHandler),
 	})}
 	t.Cleanup(func() { store.Close() })
@@ -243,7 +243,7 @@ func TestProduceResponses(t *testing.T) {
 		req := kmsg.NewPtrProduceRequest()
 		req.Version, req.Acks, req.TimeoutMillis = c.version, c.acks, 10
 		req.Topics = []kmsg.ProduceRequestTopic{{Topic: produceStream, Partitions: []kmsg.ProduceRequestTopicPartition{
-			{Records: makeBatch(t, metadata.CodecNone, batch.NoProducer, record("k", "v"))}}}}
+			{Records: makeBatch(t, metadata.CodecNone, batch.NoProducer, newRecord("k", "v"))}}}}
 		if c.change != nil {
 			c.change(req)
 		}

@@ -13,7 +13,7 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -118,7 +118,7 @@ func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 			return 0, refuse(kerr.InvalidRecord, "%v", err)
 		case r.Timestamp < -1 || r.Timestamp > timestampMax:
 			return 0, refuse(kerr.InvalidTimestamp, "the timestamp of record %d is %d", r.Offset-h.BaseOffset, r.Timestamp)
-		case message.IsNumbered(&r):
+		case record.IsNumbered(&r):
 			return 0, refuse(kerr.InvalidRecord, "record %d has the headers mqtt.client and mqtt.id: they mark messages that an MQTT client has published, which it may send again", r.Offset-h.BaseOffset)
 		}
 		latest = max(latest, r.Timestamp)
@@ -132,16 +132,16 @@ func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 // checkNames returns an error if a record claims to be from another publisher. Readers take the key for its topic, or the
 // first header mqtt.topic, or the last one. So the client needs the right to each of them.
 func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
-	if message.IsRetained(r) && bytes.HasPrefix(message.TopicBytes(r), []byte("$")) {
+	if record.IsRetained(r) && bytes.HasPrefix(record.TopicBytes(r), []byte("$")) {
 		return refuse(kerr.InvalidRecord, "only gateways retain messages whose topic begins with $")
 	}
 	hasTopic := false
 	for i := range r.Headers {
 		h := &r.Headers[i]
-		if message.IsGatewayHeader(h, c.site) && (c.rights == nil || !c.rights.MayPublish(mirrorTopic)) {
+		if record.IsGatewayHeader(h, c.site) && (c.rights == nil || !c.rights.MayPublish(mirrorTopic)) {
 			return refuse(kerr.InvalidRecord, "only gateways set the header %.64q: leave it out, or allow the user `topic write %s` in acl_file", h.Key, mirrorTopic)
 		}
-		if h.Key != message.HeaderTopic {
+		if h.Key != record.HeaderTopic {
 			continue
 		}
 		hasTopic = true

@@ -35,7 +35,7 @@ func makeBatch(t testing.TB, codec metadata.Codec, p batch.Producer, records ...
 	return encoded
 }
 
-func record(key, value string, headers ...string) *batch.Record {
+func newRecord(key, value string, headers ...string) *batch.Record {
 	r := &batch.Record{Timestamp: 1_700_000_000_000, Key: []byte(key), Value: []byte(value)}
 	for i := 0; i < len(headers); i += 2 {
 		r.Headers = append(r.Headers, batch.RecordHeader{Key: headers[i], Value: []byte(headers[i+1])})
@@ -67,7 +67,7 @@ func (r topicRights) MayPublish(topic string) bool { return strings.HasPrefix(to
 func TestInvalidBatches(t *testing.T) {
 	numbered := batch.Producer{ID: testClient, Epoch: 1, Sequence: 5}
 	valid := func() []byte {
-		return makeBatch(t, metadata.CodecNone, numbered, record("k", "1"), record("k", "2"), record("k", "3"))
+		return makeBatch(t, metadata.CodecNone, numbered, newRecord("k", "1"), newRecord("k", "2"), newRecord("k", "3"))
 	}
 	one := func(r *batch.Record) []byte { return makeBatch(t, metadata.CodecNone, batch.NoProducer, r) }
 	routes := []mqtt.Route{{Filter: "press/camera", Stream: "pictures"}, {Filter: "press/#", Stream: "orders"}, {Filter: "t", Stream: "orders"}, {Filter: "#", Stream: "mqtt"}}
@@ -91,7 +91,7 @@ func TestInvalidBatches(t *testing.T) {
 		{"clock unset", 0, nil, set[int16](t, valid(), posAttributes, -1<<15), kerr.InvalidRecord},
 		{"unknown codec", 0, nil, set[int16](t, valid(), posAttributes, 5), kerr.InvalidRecord},
 		{"codec of other records", 0, nil, set[int16](t, valid(), posAttributes, int16(metadata.CodecLZ4)), kerr.InvalidRecord},
-		{"zstd in an old request", 6, nil, makeBatch(t, metadata.CodecZstd, numbered, record("k", strings.Repeat("a", 1000))), kerr.UnsupportedCompressionType},
+		{"zstd in an old request", 6, nil, makeBatch(t, metadata.CodecZstd, numbered, newRecord("k", strings.Repeat("a", 1000))), kerr.UnsupportedCompressionType},
 		{"more records than offsets", 0, nil, set[int32](t, valid(), posLastOffsetDelta, 1), kerr.InvalidRecord},
 		{"more offsets than records", 0, nil, set[int32](t, valid(), posLastOffsetDelta, 3), kerr.InvalidRecord},
 		{"fewer records than counted", 0, nil, set[int32](t, set[int32](t, valid(), posLastOffsetDelta, 3), posCount, 4), kerr.InvalidRecord},
@@ -100,35 +100,35 @@ func TestInvalidBatches(t *testing.T) {
 		{"time before 1970", 0, nil, set[int64](t, valid(), posBaseTimestamp, -2), kerr.InvalidTimestamp},
 		{"time after 9999", 0, nil, set[int64](t, valid(), posBaseTimestamp, 1<<60), kerr.InvalidTimestamp},
 		{"larger than 4 MB uncompressed", 0, nil, makeLarge(t), kerr.MessageTooLarge},
-		{"id of a gateway", 0, nil, makeBatch(t, metadata.CodecNone, batch.Producer{ID: 1<<62 | 5}, record("k", "1")), kerr.InvalidProducerIDMapping},
+		{"id of a gateway", 0, nil, makeBatch(t, metadata.CodecNone, batch.Producer{ID: 1<<62 | 5}, newRecord("k", "1")), kerr.InvalidProducerIDMapping},
 		{"negative epoch", 0, nil, set[int16](t, valid(), posProducerEpoch, -1), kerr.InvalidProducerIDMapping},
 		{"negative sequence", 0, nil, set[int32](t, valid(), posSequence, -1), kerr.InvalidRecord},
-		{"forged QoS 2 message", 0, nil, one(record("t", "1", "mqtt.client", "press-7", "mqtt.id", "1.1")), kerr.InvalidRecord},
-		{"headers of a PUBLISH", 0, nil, one(record("t", "1", "mqtt.qos", "0", "mqtt.retain", "1", "mqtt.expiry", "5", "mqtt.response-topic", "r")), nil},
-		{"retained in $SYS", 0, nil, one(record("$SYS/broker/version", "1", "mqtt.retain", "1")), kerr.InvalidRecord},
-		{"this site", 0, nil, one(record("t", "1", "cistern.site", "plant")), nil},
-		{"marked as imported", 0, nil, one(record("t", "1", "cistern.imported", "x")), kerr.InvalidRecord},
-		{"marked as replayed", 0, nil, one(record("t", "1", "cistern.replayed", "x")), kerr.InvalidRecord},
-		{"this and another site", 0, nil, one(record("t", "1", "cistern.site", "plant", "cistern.site", "s")), kerr.InvalidRecord},
-		{"id of another record", 0, topicRights("t"), one(record("t", "1", "cistern.id", "s/mqtt/0/1/1/7")), kerr.InvalidRecord},
-		{"another client", 0, nil, one(record("t", "1", "mqtt.client", "press-7")), kerr.InvalidRecord},
-		{"header of a later version", 0, nil, one(record("t", "1", "mqtt.new", "1")), kerr.InvalidRecord},
-		{"headers of a mirrored message", 0, topicRights(""), one(record("t", "1", "mqtt.client", "press-7", "mqtt.qos", "2", "cistern.site", "s")), nil},
-		{"allowed key", 0, topicRights("press/"), one(record("press/7", "1")), nil},
-		{"other key", 0, topicRights("press/"), one(record("oven/7", "1")), kerr.TopicAuthorizationFailed},
-		{"other topic in a header", 0, topicRights("press/"), one(record("press/7", "1", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
-		{"other key, allowed header", 0, topicRights("press/"), one(record("oven/7", "1", "mqtt.topic", "press/7")), kerr.TopicAuthorizationFailed},
-		{"other topic in a second header", 0, topicRights("press/"), one(record("press/7", "1", "mqtt.topic", "press/7", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
-		{"empty topic in a header", 0, topicRights("press/"), one(record("press/7", "1", "mqtt.topic", "")), kerr.TopicAuthorizationFailed},
-		{"no key, allowed header", 0, topicRights("press/"), one(record("", "1", "mqtt.topic", "press/7")), nil},
+		{"forged QoS 2 message", 0, nil, one(newRecord("t", "1", "mqtt.client", "press-7", "mqtt.id", "1.1")), kerr.InvalidRecord},
+		{"headers of a PUBLISH", 0, nil, one(newRecord("t", "1", "mqtt.qos", "0", "mqtt.retain", "1", "mqtt.expiry", "5", "mqtt.response-topic", "r")), nil},
+		{"retained in $SYS", 0, nil, one(newRecord("$SYS/broker/version", "1", "mqtt.retain", "1")), kerr.InvalidRecord},
+		{"this site", 0, nil, one(newRecord("t", "1", "cistern.site", "plant")), nil},
+		{"marked as imported", 0, nil, one(newRecord("t", "1", "cistern.imported", "x")), kerr.InvalidRecord},
+		{"marked as replayed", 0, nil, one(newRecord("t", "1", "cistern.replayed", "x")), kerr.InvalidRecord},
+		{"this and another site", 0, nil, one(newRecord("t", "1", "cistern.site", "plant", "cistern.site", "s")), kerr.InvalidRecord},
+		{"id of another record", 0, topicRights("t"), one(newRecord("t", "1", "cistern.id", "s/mqtt/0/1/1/7")), kerr.InvalidRecord},
+		{"another client", 0, nil, one(newRecord("t", "1", "mqtt.client", "press-7")), kerr.InvalidRecord},
+		{"header of a later version", 0, nil, one(newRecord("t", "1", "mqtt.new", "1")), kerr.InvalidRecord},
+		{"headers of a mirrored message", 0, topicRights(""), one(newRecord("t", "1", "mqtt.client", "press-7", "mqtt.qos", "2", "cistern.site", "s")), nil},
+		{"allowed key", 0, topicRights("press/"), one(newRecord("press/7", "1")), nil},
+		{"other key", 0, topicRights("press/"), one(newRecord("oven/7", "1")), kerr.TopicAuthorizationFailed},
+		{"other topic in a header", 0, topicRights("press/"), one(newRecord("press/7", "1", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
+		{"other key, allowed header", 0, topicRights("press/"), one(newRecord("oven/7", "1", "mqtt.topic", "press/7")), kerr.TopicAuthorizationFailed},
+		{"other topic in a second header", 0, topicRights("press/"), one(newRecord("press/7", "1", "mqtt.topic", "press/7", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
+		{"empty topic in a header", 0, topicRights("press/"), one(newRecord("press/7", "1", "mqtt.topic", "")), kerr.TopicAuthorizationFailed},
+		{"no key, allowed header", 0, topicRights("press/"), one(newRecord("", "1", "mqtt.topic", "press/7")), nil},
 		{"no key", 0, topicRights("press/"), one(&batch.Record{}), kerr.TopicAuthorizationFailed},
 		{"no key, allowed stream", 0, topicRights("orders"), one(&batch.Record{}), nil},
-		{"topic of another stream", 0, topicRights("press/"), one(record("press/camera", "1")), kerr.TopicAuthorizationFailed},
-		{"topic of the default stream", 0, topicRights("cam/"), one(record("cam/1", "1")), kerr.TopicAuthorizationFailed},
-		{"header with the topic of another stream", 0, topicRights("press/"), one(record("press/7", "1", "mqtt.topic", "press/camera")), kerr.TopicAuthorizationFailed},
-		{"the header decides the stream", 0, topicRights("press/"), one(record("press/camera", "1", "mqtt.topic", "press/7")), nil},
-		{"any topic, with the right to the stream's name", 0, topicRights("o"), one(record("oven/7", "1")), nil},
-		{"one of two keys", 0, topicRights("press/"), makeBatch(t, metadata.CodecNone, batch.NoProducer, record("press/7", "1"), record("oven", "1")), kerr.TopicAuthorizationFailed},
+		{"topic of another stream", 0, topicRights("press/"), one(newRecord("press/camera", "1")), kerr.TopicAuthorizationFailed},
+		{"topic of the default stream", 0, topicRights("cam/"), one(newRecord("cam/1", "1")), kerr.TopicAuthorizationFailed},
+		{"header with the topic of another stream", 0, topicRights("press/"), one(newRecord("press/7", "1", "mqtt.topic", "press/camera")), kerr.TopicAuthorizationFailed},
+		{"the header decides the stream", 0, topicRights("press/"), one(newRecord("press/camera", "1", "mqtt.topic", "press/7")), nil},
+		{"any topic, with the right to the stream's name", 0, topicRights("o"), one(newRecord("oven/7", "1")), nil},
+		{"one of two keys", 0, topicRights("press/"), makeBatch(t, metadata.CodecNone, batch.NoProducer, newRecord("press/7", "1"), newRecord("oven", "1")), kerr.TopicAuthorizationFailed},
 	} {
 		check := batchCheck{version: c.version, rights: c.rights, routes: routes, site: "plant"}
 		if c.version == 0 {
@@ -143,7 +143,7 @@ func TestInvalidBatches(t *testing.T) {
 
 // makeLarge returns a small batch with a records section of more than 4 MB uncompressed.
 func makeLarge(t *testing.T) []byte {
-	section := bytes.NewBuffer(makeBatch(t, metadata.CodecNone, batch.NoProducer, record("k", "1"))[:batch.HeaderLen])
+	section := bytes.NewBuffer(makeBatch(t, metadata.CodecNone, batch.NoProducer, newRecord("k", "1"))[:batch.HeaderLen])
 	w := gzip.NewWriter(section)
 	if _, err := w.Write(make([]byte, batch.BuilderBytesMax+1)); err != nil {
 		t.Fatal(err)
@@ -159,9 +159,9 @@ func makeLarge(t *testing.T) []byte {
 // A valid batch is stored under a producer id that has the epoch, with the latest timestamp, and with valid CRC.
 func TestCheckedBatch(t *testing.T) {
 	for codec := metadata.CodecNone; codec <= metadata.CodecZstd; codec++ {
-		late := record("k", strings.Repeat("a", 1000))
+		late := newRecord("k", strings.Repeat("a", 1000))
 		late.Timestamp += 50
-		b := makeBatch(t, codec, batch.Producer{ID: testClient, Epoch: 3, Sequence: 9}, late, record("k", "b"))
+		b := makeBatch(t, codec, batch.Producer{ID: testClient, Epoch: 3, Sequence: 9}, late, newRecord("k", "b"))
 		set(t, b, posMaxTimestamp, int64(-1))
 		if err := (&batchCheck{version: 9, user: "mes"}).validate("s", b); err != nil {
 			t.Fatal(err)

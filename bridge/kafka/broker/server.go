@@ -14,12 +14,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/auth/certs"
-	shape "cistern/bridge/drain/rebatch"
+	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/kafka"
 	"cistern/bridge/kafka/group"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/netutil/admission"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 )
@@ -51,10 +51,10 @@ type Config struct {
 	// IsIdle reports whether the gateway has stored nothing lately, so that readers may use all processors. It may be nil.
 	IsIdle func() bool
 	// Shaper corrects the times of records that were stored before the clock was set. nil: they stay as they are.
-	Shaper *shape.Shaper
+	Shaper *rebatch.Shaper
 
 	Leader Leader       // takes the batches of clients
-	Flash  *share.Flash // nil if each client may fill the flash
+	Flash  *quota.Flash // nil if each client may fill the flash
 	// Producers returns the producers of a partition, if this gateway has a replica.
 	Producers func(metadata.PartitionID) (all []replica.ActiveProducer, ok bool)
 
@@ -113,12 +113,12 @@ type Server struct {
 	quotas   quotas
 	count    counters
 
-	checks   *share.Pool      // see checksMax
+	checks   *quota.Pool      // see checksMax
 	peers    *admission.Table // connections of other gateways for their clients
 	memory   *recordMemory
 	turns    turns
-	searches *share.Pool // for a time
-	asking   *share.Pool // see askingMax
+	searches *quota.Pool // for a time
+	asking   *quota.Pool // see askingMax
 }
 
 // New returns a server for cfg.
@@ -129,7 +129,7 @@ func New(cfg Config) *Server {
 	s.kafka = kafka.NewServer(kafka.ServerConfig{
 		ConnsMax:   2 * (connsMax + strangersMax), // more than the table allows, which ends others instead of new ones
 		PendingMax: pendingMax, PendingBytesMax: pendingBytesMax, Logger: cfg.Logger, Opened: s.opened, Admit: s.admitHolder,
-		Pending: share.NewPool("memory for Kafka requests and their responses", allPendingBytesMax, fetchWaitMax, s.reportShortage),
+		Pending: quota.NewPool("memory for Kafka requests and their responses", allPendingBytesMax, fetchWaitMax, s.reportShortage),
 	})
 	s.count = newCounters(cfg.Metrics)
 	s.quotas.perSecond = cfg.Listener.ClientBytesPerSecond

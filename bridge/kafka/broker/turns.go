@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // turnTime is the longest turn.
@@ -16,7 +16,7 @@ const turnTime = 2 * time.Millisecond
 // consumers keep all processors busy, and each step towards a device's confirmation waits for them. They get half of the
 // processors, or all while the gateway stores nothing.
 type turns struct {
-	*share.Pool
+	*quota.Pool
 	isIdle func() bool // see Config.IsIdle
 }
 
@@ -25,16 +25,16 @@ func newTurns(isIdle func() bool) turns {
 }
 
 // newSlots returns a pool for n pieces of work at once.
-func newSlots(n int) *share.Pool { return share.NewPool("", int64(n), 0, nil) }
+func newSlots(n int) *quota.Pool { return quota.NewPool("", int64(n), 0, nil) }
 
 // takeSlot waits for a slot of a pool whose uses are short.
-func takeSlot(slots *share.Pool, h share.Holder) *share.Use {
+func takeSlot(slots *quota.Pool, h quota.Holder) *quota.Use {
 	use, _ := slots.Acquire(context.Background(), h, 1, nil) // can't fail
 	return use
 }
 
 // take waits for a turn. It ends after turnTime at the latest, so a client that does not read delays nobody.
-func (t turns) take(h share.Holder) (end func()) {
+func (t turns) take(h quota.Holder) (end func()) {
 	slots := int64(2)
 	if t.isIdle != nil && t.isIdle() {
 		slots = 1

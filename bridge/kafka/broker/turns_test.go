@@ -5,16 +5,16 @@ import (
 	"testing/synctest"
 	"time"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // A response waits for its turn, but not for a client that does not read.
 func TestTurnEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := turns{newSlots(1), func() bool { return true }}
-		endFirst := all.take(share.Holder{})
+		endFirst := all.take(quota.Holder{})
 		start := time.Now()
-		end := all.take(share.Holder{})
+		end := all.take(quota.Holder{})
 		if d := time.Since(start); d != turnTime {
 			t.Errorf("the second turn began after %v, want %v", d, turnTime)
 		}
@@ -33,7 +33,7 @@ func TestTurnsLeaveProcessorsToDevices(t *testing.T) {
 	for isIdle, want := range map[bool]int{false: 2, true: 4} {
 		synctest.Test(t, func(t *testing.T) {
 			all, start, got := turns{newSlots(4), func() bool { return isIdle }}, time.Now(), 0
-			for all.take(share.Holder{}); time.Since(start) == 0; all.take(share.Holder{}) {
+			for all.take(quota.Holder{}); time.Since(start) == 0; all.take(quota.Holder{}) {
 				got++
 			}
 			if got != want {

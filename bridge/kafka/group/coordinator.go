@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/mqtt"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
@@ -85,7 +85,7 @@ func New(cfg Config) *Coordinator {
 		cfg.MayReadMore = func(string, string) bool { return false }
 	}
 	return &Coordinator{table: cfg.Table, users: cfg.Users, mayReadMore: cfg.MayReadMore,
-		report: cfg.Report, limits: newLimits(func(s share.Shortage) { cfg.Report(mqtt.ShareProblem(s)) }),
+		report: cfg.Report, limits: newLimits(func(s quota.Shortage) { cfg.Report(mqtt.ShareProblem(s)) }),
 		log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
 		wake: make(chan struct{}, 1), queued: make(chan struct{}, 1)}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // state is the state of a group, by Kafka's name.
@@ -375,7 +375,7 @@ func (g *group) size() int {
 
 // admit reports whether a limit has room for more of a group, which need not exist yet. size returns the part of the limit
 // that a group has. To make room, admit may dissolve the newest groups of the holder with the most, but never this one.
-func (c *Coordinator) admit(l *share.Limit, name string, o owner, more int, size func(*group) int) bool {
+func (c *Coordinator) admit(l *quota.Limit, name string, o owner, more int, size func(*group) int) bool {
 	used := 0
 	for _, g := range c.groups {
 		used += size(g)
@@ -383,9 +383,9 @@ func (c *Coordinator) admit(l *share.Limit, name string, o owner, more int, size
 	if more <= 0 || int64(used+more) <= l.Max {
 		return true
 	}
-	return l.Admit(share.Claim{Holder: o.Holder, Name: nameOf(name), Size: int64(more), Rank: math.MaxInt64}, func(yield func(share.Claim) bool) {
+	return l.Admit(quota.Claim{Holder: o.Holder, Name: nameOf(name), Size: int64(more), Rank: math.MaxInt64}, func(yield func(quota.Claim) bool) {
 		for _, g := range c.groups {
-			if !yield(share.Claim{Holder: g.owner.Holder, Name: nameOf(g.name), Size: int64(size(g)), Rank: g.number, End: func() { c.dissolve(g) }}) {
+			if !yield(quota.Claim{Holder: g.owner.Holder, Name: nameOf(g.name), Size: int64(size(g)), Rank: g.number, End: func() { c.dissolve(g) }}) {
 				return
 			}
 		}

@@ -3,7 +3,7 @@ package group
 import (
 	"time"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // Limits of groups. At GroupsMax and MemoryMax the holder with the most gives way. Beyond the others, requests are refused.
@@ -59,15 +59,15 @@ const (
 
 // limits has the limits that all groups share. A group counts for the holder that owns it.
 type limits struct {
-	groups, memory, queue share.Limit // guarded by Coordinator.mu
-	table                 share.Limit // only the writer uses it
+	groups, memory, queue quota.Limit // guarded by Coordinator.mu
+	table                 quota.Limit // only the writer uses it
 }
 
-func newLimits(report func(share.Shortage)) limits {
+func newLimits(report func(quota.Shortage)) limits {
 	return limits{
-		groups: share.Limit{Thing: "consumer groups with members", Max: GroupsMax, Report: report},
-		memory: share.Limit{Thing: "memory for members of consumer groups", Max: MemoryMax, Report: report},
-		queue:  share.Limit{Thing: "waiting commits of offsets", Max: queueBytesMax, Report: report},
-		table:  share.Limit{Thing: "offsets of consumer groups", Spare: 16 << 10, Report: report},
+		groups: quota.Limit{Thing: "consumer groups with members", Max: GroupsMax, Report: report},
+		memory: quota.Limit{Thing: "memory for members of consumer groups", Max: MemoryMax, Report: report},
+		queue:  quota.Limit{Thing: "waiting commits of offsets", Max: queueBytesMax, Report: report},
+		table:  quota.Limit{Thing: "offsets of consumer groups", Spare: 16 << 10, Report: report},
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"cistern/gossip/metadata"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore/replica"
 )
@@ -14,13 +14,13 @@ import (
 const benchBatch = 16 << 10
 
 // startWithPorts starts two gateways with site ports. The remote one serves s.
-func startWithPorts(b *testing.B, s replica.Service) (local *port.Port, remote metadata.Member) {
+func startWithPorts(b *testing.B, s replica.Service) (local *transport.Port, remote metadata.Member) {
 	key, err := sitekey.Generate()
 	if err != nil {
 		b.Fatal(err)
 	}
-	open := func(name string) *port.Port {
-		p, err := port.Listen("127.0.0.1:0", key, name)
+	open := func(name string) *transport.Port {
+		p, err := transport.Listen("127.0.0.1:0", key, name)
 		if err != nil {
 			b.Fatal(err)
 		}

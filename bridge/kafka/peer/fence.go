@@ -4,7 +4,7 @@ import (
 	"sync"
 
 	"cistern/bridge/kafka"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // fence accepts batches of a gateway only on its newest connection.
@@ -24,7 +24,7 @@ type fence struct {
 // run calls f and returns true, unless a newer connection of the same gateway has produced. Then it
 // returns false. It closes the older one of two connections. f must not block.
 func (fe *fence) run(c *kafka.ServerConn, f func()) bool {
-	name := port.PeerName(c.NetConn())
+	name := transport.PeerName(c.NetConn())
 	fe.mu.Lock()
 	defer fe.mu.Unlock()
 	last := fe.newest[name]

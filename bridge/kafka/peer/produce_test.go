@@ -16,7 +16,7 @@ import (
 
 	"cistern/bridge/kafka/errcode"
 	"cistern/gossip/metadata"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/segstore/replica"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -211,7 +211,7 @@ func TestAddressOfAnotherGateway(t *testing.T) {
 		local, remote := startTLS(t, &service{produce: confirm})
 		remote.Name = "other"
 		p := startPeers(t, Config{Dial: local})
-		if a := produceOne(t, p, remote, 1); !errors.Is(a.Err, port.ErrOtherGateway) || !errors.Is(a.Err, replica.ErrUnreachable) {
+		if a := produceOne(t, p, remote, 1); !errors.Is(a.Err, transport.ErrOtherGateway) || !errors.Is(a.Err, replica.ErrUnreachable) {
 			t.Errorf("got error %v, want ErrOtherGateway", a.Err)
 		}
 	})

@@ -13,7 +13,7 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // versions has the supported versions of each request. The gateways of a site are updated one after
@@ -73,7 +73,7 @@ func (r *remote) dial(ctx context.Context, timeout time.Duration) (*kafka.Conn, 
 }
 
 func (r *remote) open(ctx context.Context, timeout time.Duration) (*kafka.Conn, error) {
-	nc, err := port.DialGateway(ctx, r.peers.cfg.Dial, r.to.Name, r.to.Address, Protocol)
+	nc, err := transport.DialGateway(ctx, r.peers.cfg.Dial, r.to.Name, r.to.Address, Protocol)
 	if err != nil {
 		return nil, err
 	}

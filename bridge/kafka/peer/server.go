@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/kafka"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/segstore/replica"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -99,6 +99,6 @@ func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Req
 	}
 	isNewest := s.fence.run(conn, func() { s.Service.Produce(batches) })
 	if !isNewest {
-		s.Logger.Info("refused late batches of a gateway's former process", "gateway", port.PeerName(conn.NetConn()), "batches", len(batches))
+		s.Logger.Info("refused late batches of a gateway's former process", "gateway", transport.PeerName(conn.NetConn()), "batches", len(batches))
 	}
 }

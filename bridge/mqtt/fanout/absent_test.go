@@ -14,7 +14,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -27,7 +27,7 @@ type inbox struct {
 	all []string
 }
 
-func (i *inbox) Deliver(m *message.Message, _ Delivery) bool {
+func (i *inbox) Deliver(m *record.Message, _ Delivery) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.all = append(i.all, string(m.Payload))
@@ -304,7 +304,7 @@ func TestAbsentPartitionIsLoggedEachMinute(t *testing.T) {
 func (site *fakeSite) missQoS0And1(payload string) {
 	for _, qos := range []string{"0", "1"} {
 		site.logs[0].commit(&batch.Record{Key: []byte("a/b"), Value: []byte(payload + qos), Timestamp: time.Now().UnixMilli(),
-			Headers: []batch.RecordHeader{{Key: message.HeaderQoS, Value: []byte(qos)}}})
+			Headers: []batch.RecordHeader{{Key: record.HeaderQoS, Value: []byte(qos)}}})
 	}
 }
 

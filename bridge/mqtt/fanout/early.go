@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -54,7 +54,7 @@ type entry struct {
 	kind    entryKind
 	at      time.Time // when it was added
 	sum     uint64    // see sumOf
-	message *message.Message
+	message *record.Message
 	isHeld  bool // see PublishEarly
 }
 
@@ -113,13 +113,13 @@ func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Re
 		return
 	}
 	var room [8]*subscription
-	if len(f.tree.match(room[:0], topic)) > 0 && !message.IsCopy(r) {
+	if len(f.tree.match(room[:0], topic)) > 0 && !record.IsCopy(r) {
 		// The message has no partition: positions do not depend on it.
-		p.early.add(message.FromRecord(metadata.PartitionID{}, r, topic), sumOf(r.Value, topic, r.Timestamp), isHeld)
+		p.early.add(record.FromRecord(metadata.PartitionID{}, r, topic), sumOf(r.Value, topic, r.Timestamp), isHeld)
 	}
 }
 
-func (e *earlyMessages) add(m *message.Message, sum uint64, isHeld bool) {
+func (e *earlyMessages) add(m *record.Message, sum uint64, isHeld bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if len(e.entries) >= earlyMax || e.bytes >= earlyBytesMax || !e.memory.Reserve(m.Size) {
@@ -173,7 +173,7 @@ func (e *earlyMessages) bounds() (first, next uint64, inOrder bool) {
 
 // nextNew returns the oldest message that was not offered yet, and its number. It returns nil if
 // all were offered.
-func (e *earlyMessages) nextNew() (*message.Message, uint64) {
+func (e *earlyMessages) nextNew() (*record.Message, uint64) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for ; e.full == 0 && e.next < e.first+uint64(len(e.entries)); e.next++ {
@@ -190,7 +190,7 @@ func (e *earlyMessages) nextNew() (*message.Message, uint64) {
 }
 
 // offered returns message n if it was offered, and its record was not read yet.
-func (e *earlyMessages) offered(n uint64) *message.Message {
+func (e *earlyMessages) offered(n uint64) *record.Message {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if x := &e.entries[n-e.first]; x.kind == entryOffered {
@@ -357,7 +357,7 @@ func (t *tail) offerNext() bool {
 }
 
 // offer offers early message n to some members.
-func (t *tail) offer(m *message.Message, n uint64, to func(*partitionReader) bool) {
+func (t *tail) offer(m *record.Message, n uint64, to func(*partitionReader) bool) {
 	t.matched = t.f.tree.match(t.matched[:0], m.Topic)
 	for _, sub := range t.matched {
 		if s := sub.in(t.p); s != nil && s.tail.Load() == t && to(s.partitionReader) {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/segstore/batch"
 )
 
@@ -16,7 +16,7 @@ import (
 func TestEarlyIsBounded(t *testing.T) {
 	e := earlyMessages{memory: &budget{isFull: true}, added: make(chan struct{}, 1)}
 	for range 100 {
-		e.add(&message.Message{Size: 1}, 0, false)
+		e.add(&record.Message{Size: 1}, 0, false)
 		e.numberAfterAll()
 	}
 	if len(e.entries) > 2 || e.full != 1 {

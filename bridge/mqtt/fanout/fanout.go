@@ -10,9 +10,9 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/metric"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -46,18 +46,18 @@ type Retained interface {
 	// from it on have to be passed to Observe.
 	From(p metadata.PartitionID) int64
 	// Observe adds a message with the retain flag. The messages of one partition come in order.
-	Observe(m *message.Message)
+	Observe(m *record.Message)
 	// Match returns the topics with a retained message that match a filter.
 	Match(filter string) []string
 	// Get returns the retained message of a topic, or nil if it was deleted since Match.
-	Get(topic string) *message.Message
+	Get(topic string) *record.Message
 }
 
 // Subscriber is the session that gets a Reader's messages.
 type Subscriber interface {
 	// Deliver offers a message. It returns false if the subscriber has no room. As soon as it has
 	// room, the subscriber has to call Reader.Resume. Then it gets the same message again.
-	Deliver(m *message.Message, delivery Delivery) (taken bool)
+	Deliver(m *record.Message, delivery Delivery) (taken bool)
 	// Flush is called after some calls of Deliver, so that the messages are sent in one write.
 	Flush()
 }
@@ -66,7 +66,7 @@ type Subscriber interface {
 // give way.
 type Client interface {
 	Subscriber
-	Holder() share.Holder
+	Holder() quota.Holder
 	// SessionKey identifies the session. Clients of different users may have the same client id.
 	SessionKey() string
 	// Memory returns the budget for the client's subscriptions.
@@ -87,7 +87,7 @@ type Delivery struct {
 }
 
 // add adds a matching subscription to the delivery.
-func (d *Delivery) add(sub *subscription, m *message.Message) {
+func (d *Delivery) add(sub *subscription, m *record.Message) {
 	d.QoS = max(d.QoS, min(m.QoS, sub.Options.QoS()))
 	d.Retain = d.Retain || m.Retain && sub.Options.RetainAsPublished()
 	d.IsExact = d.IsExact || sub.topicFilter() == m.Topic
@@ -104,7 +104,7 @@ type Config struct {
 	Memory   packet.Budget        // for messages on their way to subscribers
 	Lists    packet.Budget        // for the retained topics that subscribers still have to get; nil for Memory
 	Missed   *metrics.Counter     // counts records that were deleted or lost before subscribers got them
-	Report   func(share.Shortage) // of the limit of shared subscriptions; may be nil
+	Report   func(quota.Shortage) // of the limit of shared subscriptions; may be nil
 	Logger   *slog.Logger
 
 	// QueueQoS0 makes a session that was away get the QoS 0 deliveries that it has missed, which MQTT leaves
@@ -134,7 +134,7 @@ type Fanout struct {
 	partitions map[metadata.PartitionID]*partition
 	seeker     seeker
 	shares     map[string]*Share // by filter
-	shareLimit share.Limit       // of shared subscriptions
+	shareLimit quota.Limit       // of shared subscriptions
 	catchUps   int               // catch-up tails that run now
 	queue      []*partition      // partitions with readers that wait for a catch-up tail
 	running    sync.WaitGroup
@@ -157,7 +157,7 @@ func New(c Config) *Fanout {
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: retry.NewLogLimiter(c.Logger), resumed: map[*Reader]struct{}{},
 		shares: map[string]*Share{}, finds: make(chan struct{}, findsMax), sharesDue: make(chan struct{}, 1),
-		shareLimit: share.Limit{Thing: "shared subscriptions (about 1,000 at a gateway)", Max: sharesBytesMax, Report: c.Report}}
+		shareLimit: quota.Limit{Thing: "shared subscriptions (about 1,000 at a gateway)", Max: sharesBytesMax, Report: c.Report}}
 }
 
 // Wait waits until all goroutines have ended. They end soon after the last Reader has left.
@@ -186,7 +186,7 @@ func (f *Fanout) Wants(topic string) bool {
 
 // Publish offers a message that is in no log, such as those of $SYS, to the connected subscribers.
 // It never blocks. A subscriber without room misses the message.
-func (f *Fanout) Publish(m *message.Message) {
+func (f *Fanout) Publish(m *record.Message) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	offers := map[*Reader]Delivery{}
@@ -207,7 +207,7 @@ const findsMax = 4
 
 // Find returns the message of one record, or nil if the record is deleted or lost for good. After
 // an error, a later call may succeed.
-func (f *Fanout) Find(p metadata.PartitionID, offset int64) (*message.Message, error) {
+func (f *Fanout) Find(p metadata.PartitionID, offset int64) (*record.Message, error) {
 	log, err := f.c.Logs(p)
 	if err != nil || offset < log.StartOffset() {
 		return nil, err
@@ -218,7 +218,7 @@ func (f *Fanout) Find(p metadata.PartitionID, offset int64) (*message.Message, e
 }
 
 // Find is like Fanout.Find, with the log of the partition.
-func Find(log Log, p metadata.PartitionID, offset int64) (*message.Message, error) {
+func Find(log Log, p metadata.PartitionID, offset int64) (*record.Message, error) {
 	raw, err := log.Read(offset, nil, 1)
 	if lost := (*segstore.CorruptError)(nil); errors.As(err, &lost) || offset < log.StartOffset() {
 		return nil, nil
@@ -232,7 +232,7 @@ func Find(log Log, p metadata.PartitionID, offset int64) (*message.Message, erro
 	}
 	for r, err := range batch.Records(one, batch.DecodedBytesMax) {
 		if err == nil && r.Offset == offset {
-			return message.FromRecord(p, &r, message.TopicOf(&r)), nil
+			return record.FromRecord(p, &r, record.TopicOf(&r)), nil
 		}
 	}
 	return nil, nil

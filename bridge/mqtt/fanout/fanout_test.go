@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // A message of $SYS is delivered to the matching subscriptions while their clients are connected.
@@ -17,9 +17,9 @@ func TestPublish(t *testing.T) {
 		s := &inbox{}
 		r := f.Join(s, "", nil)
 		mustSubscribe(t, r, packet.Subscription{Filter: filter}, nil)
-		f.Publish(&message.Message{Topic: "$SYS/uptime", Payload: []byte("1")})
+		f.Publish(&record.Message{Topic: "$SYS/uptime", Payload: []byte("1")})
 		r.Leave()
-		f.Publish(&message.Message{Topic: "$SYS/uptime", Payload: []byte("1")})
+		f.Publish(&record.Message{Topic: "$SYS/uptime", Payload: []byte("1")})
 		if !slices.Equal(s.all, want) {
 			t.Errorf("%s got %q, want %q", filter, s.all, want)
 		}

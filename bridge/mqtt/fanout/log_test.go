@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -110,12 +110,12 @@ func (l *testLog) Watch() (<-chan struct{}, func()) {
 // testIndex is a Retained with the messages that it gets by Observe.
 type testIndex struct {
 	mu    sync.Mutex
-	last  map[string]*message.Message    // by topic
+	last  map[string]*record.Message     // by topic
 	known map[metadata.PartitionID]int64 // offsets after the last message
 }
 
 func newTestIndex() *testIndex {
-	return &testIndex{last: map[string]*message.Message{}, known: map[metadata.PartitionID]int64{}}
+	return &testIndex{last: map[string]*record.Message{}, known: map[metadata.PartitionID]int64{}}
 }
 
 func (i *testIndex) From(p metadata.PartitionID) int64 {
@@ -124,7 +124,7 @@ func (i *testIndex) From(p metadata.PartitionID) int64 {
 	return i.known[p]
 }
 
-func (i *testIndex) Observe(m *message.Message) {
+func (i *testIndex) Observe(m *record.Message) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.known[m.Partition] = m.Offset + 1
@@ -142,7 +142,7 @@ func (i *testIndex) Match(filter string) (topics []string) {
 	return topics
 }
 
-func (i *testIndex) Get(topic string) *message.Message {
+func (i *testIndex) Get(topic string) *record.Message {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.last[topic]

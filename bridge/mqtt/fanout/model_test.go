@@ -16,7 +16,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -97,7 +97,7 @@ func (m *model) ends() (ends [modelPartitions]int64) {
 
 func (s *modelSession) Flush() {}
 
-func (s *modelSession) Deliver(msg *message.Message, delivery Delivery) bool {
+func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.room == 0 {

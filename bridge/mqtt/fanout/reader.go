@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"cistern/bridge/mqtt/packet"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 )
 
@@ -19,7 +19,7 @@ type Reader struct {
 	client     string        // for No Local
 	sessionKey string        // for the members of shared subscriptions
 	memory     packet.Budget // for the subscriptions
-	holder     share.Holder
+	holder     quota.Holder
 	shapes     shapes
 
 	refreshed map[metadata.PartitionID]bool // for the current request: see refresh

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/record"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 )
 
@@ -61,7 +61,7 @@ type choice struct {
 	renewed map[string]bool                // excludes the messages of these topics
 }
 
-func (c *choice) has(m *message.Message) bool {
+func (c *choice) has(m *record.Message) bool {
 	next, ok := c.below[m.Partition]
 	return (ok && m.Offset < next || !ok && c.others) && !c.renewed[m.Topic]
 }
@@ -225,8 +225,8 @@ func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
 // makes them, so the readers that only resume don't wait. Holders take turns.
 type searches struct {
 	mu      sync.Mutex
-	waiting map[share.Holder][]retainedTopics // nil while the goroutine does not run
-	turns   []share.Holder                    // those with waiting searches; the first one has its turn
+	waiting map[quota.Holder][]retainedTopics // nil while the goroutine does not run
+	turns   []quota.Holder                    // those with waiting searches; the first one has its turn
 }
 
 // queueSearch finds the next topics of x, and then resumes its reader.
@@ -235,7 +235,7 @@ func (f *Fanout) queueSearch(x retainedTopics) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.waiting == nil {
-		s.waiting = map[share.Holder][]retainedTopics{}
+		s.waiting = map[quota.Holder][]retainedTopics{}
 		f.running.Go(s.run)
 	}
 	if len(s.waiting[holder]) == 0 {

@@ -11,15 +11,15 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
 // stalled is a Subscriber without room.
 type stalled struct{}
 
-func (stalled) Deliver(*message.Message, Delivery) bool { return false }
-func (stalled) Flush()                                  {}
+func (stalled) Deliver(*record.Message, Delivery) bool { return false }
+func (stalled) Flush()                                 {}
 
 // A client takes no messages. There is one list of topics with retained messages for it, not one
 // for each subscription.
@@ -27,7 +27,7 @@ func TestRetainedTopicsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestIndex()
 		for n := range 100 {
-			x.Observe(&message.Message{Topic: fmt.Sprintf("a/%d", n)})
+			x.Observe(&record.Message{Topic: fmt.Sprintf("a/%d", n)})
 		}
 		log := newTestLog()
 		f := New(Config{Logs: func(metadata.PartitionID) (Log, error) { return log, nil }, Retained: x, Memory: &budget{}, Logger: slog.New(slog.DiscardHandler)})
@@ -60,7 +60,7 @@ func testManyRetainedTopics(t *testing.T, lists packet.Budget, listed int) {
 		x := newTestIndex()
 		const topics = 2*topicsMax + 1
 		for n := range topics {
-			x.Observe(&message.Message{Topic: fmt.Sprintf("a/%d", n), Payload: fmt.Append(nil, n)})
+			x.Observe(&record.Message{Topic: fmt.Sprintf("a/%d", n), Payload: fmt.Append(nil, n)})
 		}
 		f := New(Config{Retained: x, Memory: &budget{}, Lists: lists, Logger: slog.New(slog.DiscardHandler)})
 		b := &inbox{}
@@ -86,9 +86,9 @@ func testManyRetainedTopics(t *testing.T, lists packet.Budget, listed int) {
 type slowIndex struct{ Retained }
 
 func (slowIndex) From(metadata.PartitionID) int64 { return 0 }
-func (slowIndex) Observe(*message.Message)        {}
-func (slowIndex) Get(topic string) *message.Message {
-	return &message.Message{Topic: topic, Payload: []byte("state")}
+func (slowIndex) Observe(*record.Message)         {}
+func (slowIndex) Get(topic string) *record.Message {
+	return &record.Message{Topic: topic, Payload: []byte("state")}
 }
 
 func (slowIndex) Match(filter string) []string {

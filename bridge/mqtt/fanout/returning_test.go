@@ -13,7 +13,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -21,7 +21,7 @@ import (
 // counter is a Subscriber that takes all messages, and counts them.
 type counter struct{ got atomic.Int64 }
 
-func (c *counter) Deliver(*message.Message, Delivery) bool {
+func (c *counter) Deliver(*record.Message, Delivery) bool {
 	c.got.Add(1)
 	return true
 }

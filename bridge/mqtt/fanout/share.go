@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
@@ -71,12 +71,12 @@ const (
 
 // sizeChecker is a Subscriber whose client may not accept all messages, since some are too large.
 type sizeChecker interface {
-	Fits(m *message.Message, delivery Delivery) bool
+	Fits(m *record.Message, delivery Delivery) bool
 }
 
 // Deliver implements Subscriber. It offers a message to one member after the other, until one takes
 // it.
-func (s *Share) Deliver(m *message.Message, _ Delivery) (taken bool) {
+func (s *Share) Deliver(m *record.Message, _ Delivery) (taken bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isFull(m) {
@@ -123,17 +123,17 @@ func (s *Share) Flush() {
 }
 
 // Done is called when a member has acknowledged a message, or its session will repeat it.
-func (s *Share) Done(m *message.Message) { s.setState(m, openNone) }
+func (s *Share) Done(m *record.Message) { s.setState(m, openNone) }
 
 // Return is called when a member has left without acknowledging a message. Another member gets it.
 // Like Done, it may be called with the subscriber's lock held.
-func (s *Share) Return(m *message.Message) {
+func (s *Share) Return(m *record.Message) {
 	s.setState(m, openReturned)
 	s.f.signalShares()
 }
 
 // isFull reports whether a record has to wait for acknowledgements of others.
-func (s *Share) isFull(m *message.Message) bool {
+func (s *Share) isFull(m *record.Message) bool {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
 	p := s.positions[m.Partition]
@@ -141,7 +141,7 @@ func (s *Share) isFull(m *message.Message) bool {
 }
 
 // setState sets the state of a record, and returns the former state.
-func (s *Share) setState(m *message.Message, state openState) (before openState) {
+func (s *Share) setState(m *record.Message, state openState) (before openState) {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
 	p := s.positions[m.Partition]
@@ -183,7 +183,7 @@ func (s *Share) resume() {
 			offsets = offsets[1:]
 		}
 		for _, offset := range offsets { // no member has room now, or the log can't be read
-			s.setState(&message.Message{Partition: id, Offset: offset}, openReturned)
+			s.setState(&record.Message{Partition: id, Offset: offset}, openReturned)
 		}
 	}
 	s.Flush()
@@ -199,7 +199,7 @@ func (s *Share) deliverAgain(id metadata.PartitionID, offset int64) bool {
 		return s.Deliver(m, Delivery{})
 	}
 	s.f.c.Missed.Inc() // the record is deleted or lost
-	s.Done(&message.Message{Partition: id, Offset: offset})
+	s.Done(&record.Message{Partition: id, Offset: offset})
 	return true
 }
 

@@ -22,8 +22,8 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/record"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -111,13 +111,13 @@ type worker struct {
 }
 
 type delivered struct {
-	m     *message.Message
+	m     *record.Message
 	share *Share
 }
 
 func (w *worker) Flush() {}
 
-func (w *worker) Deliver(m *message.Message, delivery Delivery) bool {
+func (w *worker) Deliver(m *record.Message, delivery Delivery) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.unacked) >= w.room {
@@ -502,7 +502,7 @@ type member struct {
 	user string
 }
 
-func (m *member) Holder() share.Holder  { return share.Holder{User: m.user} }
+func (m *member) Holder() quota.Holder  { return quota.Holder{User: m.user} }
 func (m *member) Memory() packet.Budget { return uncounted{} }
 func (m *member) SessionKey() string    { return m.user }
 func (m *member) GiveWay(string)        {}
@@ -539,9 +539,9 @@ type camera struct {
 	reports atomic.Int64
 }
 
-func (*camera) Fits(*message.Message, Delivery) bool { return false }
-func (*camera) MayReceiveAll(string) bool            { return false }
-func (c *camera) ReportBlockedShare(string)          { c.reports.Add(1) }
+func (*camera) Fits(*record.Message, Delivery) bool { return false }
+func (*camera) MayReceiveAll(string) bool           { return false }
+func (c *camera) ReportBlockedShare(string)         { c.reports.Add(1) }
 
 // A member that may not receive the messages takes none from a worker, wherever the two are connected, and also while the worker is
 // away. Without a worker, the messages don't wait.

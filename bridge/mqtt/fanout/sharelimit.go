@@ -5,7 +5,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // Each shared subscription reads the log by itself, and writes its positions to flash. It stays while its members are away. So
@@ -26,13 +26,13 @@ func (uncounted) Release(int)      {}
 
 // creator is the first member of a shared subscription at a gateway. The subscription counts for its holder.
 type creator struct {
-	Holder share.Holder `msgpack:"h,omitempty"`
+	Holder quota.Holder `msgpack:"h,omitempty"`
 	Client string       `msgpack:"c,omitempty"`
 	At     int64        `msgpack:"t,omitempty"` // by Config.Seconds
 }
 
-func (c creator) claim(size int) share.Claim {
-	return share.Claim{Holder: c.Holder, Name: c.Client, Size: int64(size), Rank: c.At}
+func (c creator) claim(size int) quota.Claim {
+	return quota.Claim{Holder: c.Holder, Name: c.Client, Size: int64(size), Rank: c.At}
 }
 
 // admitShare reports whether there is room for another member of a shared subscription. mu is held.
@@ -45,9 +45,9 @@ func (f *Fanout) admitShare(name string, by creator) bool {
 }
 
 // shareClaims yields the shared subscriptions of this gateway, also those that only Site has. mu is held.
-func (f *Fanout) shareClaims(yield func(share.Claim) bool) {
+func (f *Fanout) shareClaims(yield func(quota.Claim) bool) {
 	entries := f.ownEntries()
-	claim := func(name string, by creator) share.Claim {
+	claim := func(name string, by creator) quota.Claim {
 		c := by.claim(shareBytes + len(name) + len(entries[name]))
 		c.End = func() { f.shareOf(name, by).giveWay() }
 		return c

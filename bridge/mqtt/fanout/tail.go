@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/segstore"
@@ -166,26 +166,26 @@ func (t *tail) offerRecord(r *batch.Record) {
 		return
 	}
 	defer t.next.Store(r.Offset + 1)
-	topic := message.UnsafeString(message.TopicBytes(r))
+	topic := record.UnsafeString(record.TopicBytes(r))
 	t.matched = t.f.tree.match(t.matched[:0], topic)
-	observe := t == t.p.live && t.f.c.Retained != nil && message.IsRetained(r)
+	observe := t == t.p.live && t.f.c.Retained != nil && record.IsRetained(r)
 	if len(t.matched) == 0 && !observe {
 		return
 	}
-	if !message.IsTopic(topic) || topic[0] == '$' { // the record was not published by MQTT
+	if !record.IsTopic(topic) || topic[0] == '$' { // the record was not published by MQTT
 		return
 	}
-	if message.IsCopy(r) {
+	if record.IsCopy(r) {
 		return
 	}
-	m := message.FromRecord(t.p.id, r, strings.Clone(topic))
+	m := record.FromRecord(t.p.id, r, strings.Clone(topic))
 	if observe {
 		t.f.c.Retained.Observe(m)
 	}
 	for _, sub := range t.matched {
 		t.addMatch(sub, m)
 	}
-	isUnconfirmed := message.IsUnconfirmed(r)
+	isUnconfirmed := record.IsUnconfirmed(r)
 	if isUnconfirmed {
 		sum := sumOf(r.Value, topic, r.Timestamp)
 		t.dropDelivered(sum, t == t.p.live && t.p.early.noteRecord(sum))
@@ -203,7 +203,7 @@ func (t *tail) offerRecord(r *batch.Record) {
 }
 
 // addMatch adds a matching subscription to the offers, if it is for a member that needs the record.
-func (t *tail) addMatch(sub *subscription, m *message.Message) {
+func (t *tail) addMatch(sub *subscription, m *record.Message) {
 	s := sub.in(t.p)
 	if s == nil || s.tail.Load() != t || m.Offset < max(s.next, s.from) {
 		return
@@ -215,7 +215,7 @@ func (t *tail) addMatch(sub *subscription, m *message.Message) {
 }
 
 // addOffer adds a subscription to its reader's offer.
-func (t *tail) addOffer(pr *partitionReader, sub *subscription, m *message.Message) {
+func (t *tail) addOffer(pr *partitionReader, sub *subscription, m *record.Message) {
 	if sub.Options.NoLocal() && m.Client == sub.reader.client {
 		return
 	}
@@ -228,7 +228,7 @@ func (t *tail) addOffer(pr *partitionReader, sub *subscription, m *message.Messa
 
 // deliver offers a message to one reader. A reader without room keeps its position, and leaves the
 // tail.
-func (t *tail) deliver(o *offer, m *message.Message) {
+func (t *tail) deliver(o *offer, m *record.Message) {
 	if o.partitionReader == nil { // see dropDelivered
 		return
 	}

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 )
 
@@ -30,13 +30,13 @@ type unstoredQueue struct {
 }
 
 type unstoredEntry struct {
-	message.Unstored
+	record.Unstored
 	due time.Time // the end of maxUnstoredWait
 }
 
 // PublishUnstored offers a message to the subscribers that keep up with its partition, after the records before it. It never
 // blocks. Subscribers that are behind or away miss it, and Config.Missed counts that for those that are connected.
-func (f *Fanout) PublishUnstored(u message.Unstored) {
+func (f *Fanout) PublishUnstored(u record.Unstored) {
 	if m := u.Message; u.MayBeStored {
 		f.superseded.add(sumOf(m.Payload, m.Topic, m.Time.UnixMilli()))
 	}
@@ -62,7 +62,7 @@ func (f *Fanout) PublishUnstored(u message.Unstored) {
 
 // pop removes the oldest message if the live tail has reached its place, or if it has waited long enough. Otherwise it returns
 // nil, and how long that message may still wait, or 0 if there is none.
-func (q *unstoredQueue) pop(next int64) (m *message.Message, wait time.Duration) {
+func (q *unstoredQueue) pop(next int64) (m *record.Message, wait time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.entries) == 0 {
@@ -101,7 +101,7 @@ func (t *tail) offerUnstored() <-chan time.Time {
 	}
 }
 
-func (t *tail) offerOneUnstored(m *message.Message) {
+func (t *tail) offerOneUnstored(m *record.Message) {
 	t.f.mu.RLock()
 	defer t.f.mu.RUnlock()
 	sum := sumOf(m.Payload, m.Topic, m.Time.UnixMilli())

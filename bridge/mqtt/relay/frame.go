@@ -10,7 +10,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
@@ -31,7 +31,7 @@ const maxFrameBytes = metadata.LargeBatchBytesMax + 4<<10
 
 var errMalformed = errors.New("malformed frame")
 
-func encodeFrame(u message.Unstored) []byte {
+func encodeFrame(u record.Unstored) []byte {
 	m := u.Message
 	p := packet.Publish{Topic: []byte(m.Topic), Payload: m.Payload, Retain: m.Retain, Properties: m.Properties}
 	body, err := msgpack.Marshal(&wireMessage{Stream: u.Partition.Stream, Partition: u.Partition.Partition, Before: u.Before,
@@ -43,18 +43,18 @@ func encodeFrame(u message.Unstored) []byte {
 }
 
 // readFrame returns the next message. The error is errMalformed, or that of in.
-func readFrame(in io.Reader) (message.Unstored, error) {
+func readFrame(in io.Reader) (record.Unstored, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(in, length[:]); err != nil {
-		return message.Unstored{}, err
+		return record.Unstored{}, err
 	}
 	n := binary.BigEndian.Uint32(length[:])
 	if n > maxFrameBytes {
-		return message.Unstored{}, fmt.Errorf("%w: %d bytes, the limit is %d", errMalformed, n, maxFrameBytes)
+		return record.Unstored{}, fmt.Errorf("%w: %d bytes, the limit is %d", errMalformed, n, maxFrameBytes)
 	}
 	body := make([]byte, n)
 	if _, err := io.ReadFull(in, body); err != nil {
-		return message.Unstored{}, err
+		return record.Unstored{}, err
 	}
 	u, err := decodeBody(body)
 	if err != nil {
@@ -63,7 +63,7 @@ func readFrame(in io.Reader) (message.Unstored, error) {
 	return u, nil
 }
 
-func decodeBody(body []byte) (u message.Unstored, err error) {
+func decodeBody(body []byte) (u record.Unstored, err error) {
 	var w wireMessage
 	if err := msgpack.Unmarshal(body, &w); err != nil {
 		return u, err
@@ -76,12 +76,12 @@ func decodeBody(body []byte) (u message.Unstored, err error) {
 	if err := p.Decode(packet.V5, h.Flags, w.Publish[n:]); err != nil {
 		return u, err
 	}
-	m := &message.Message{Topic: string(p.Topic), Client: w.Client, Payload: p.Payload, Retain: p.Retain, Properties: p.Properties,
-		Time: time.UnixMilli(w.Time), ClockUnset: w.ClockUnset, Size: message.Overhead + len(w.Publish)}
-	if !message.IsTopic(m.Topic) {
+	m := &record.Message{Topic: string(p.Topic), Client: w.Client, Payload: p.Payload, Retain: p.Retain, Properties: p.Properties,
+		Time: time.UnixMilli(w.Time), ClockUnset: w.ClockUnset, Size: record.Overhead + len(w.Publish)}
+	if !record.IsTopic(m.Topic) {
 		return u, fmt.Errorf("%q is not a topic", m.Topic)
 	}
 	m.SetExpires()
 	id := metadata.PartitionID{Stream: w.Stream, Partition: w.Partition}
-	return message.Unstored{Message: m, Partition: id, Before: w.Before, MayBeStored: w.MayBeStored}, nil
+	return record.Unstored{Message: m, Partition: id, Before: w.Before, MayBeStored: w.MayBeStored}, nil
 }

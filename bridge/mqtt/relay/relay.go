@@ -18,10 +18,10 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 // Protocol is the name of this protocol at the site port.
@@ -42,7 +42,7 @@ type Config struct {
 	// Dial opens a connection to a site port.
 	Dial func(ctx context.Context, addr, protocol string) (net.Conn, error)
 	// Deliver gets the messages of other gateways. It must not block.
-	Deliver func(message.Unstored)
+	Deliver func(record.Unstored)
 	Dropped *metrics.Counter // counts messages that could not be sent to a gateway
 	Logger  *slog.Logger
 }
@@ -108,7 +108,7 @@ func (r *Relay) receive(ctx context.Context, conn net.Conn) {
 	for {
 		u, err := readFrame(in)
 		if errors.Is(err, errMalformed) {
-			r.limiter.Warn("mqtt: a gateway relays messages that can't be read", "gateway", port.PeerName(conn), "error", err)
+			r.limiter.Warn("mqtt: a gateway relays messages that can't be read", "gateway", transport.PeerName(conn), "error", err)
 		}
 		if err != nil {
 			return
@@ -118,7 +118,7 @@ func (r *Relay) receive(ctx context.Context, conn net.Conn) {
 }
 
 // Send queues messages for all other gateways. It never blocks.
-func (r *Relay) Send(all []message.Unstored) {
+func (r *Relay) Send(all []record.Unstored) {
 	peers, now := r.cfg.Peers(), time.Now()
 	frames := make([]frame, len(all))
 	for i, u := range all {
@@ -222,7 +222,7 @@ func (l *link) close() {
 func (r *Relay) write(ctx context.Context, l *link, to metadata.Member, frames [][]byte) error {
 	if l.conn == nil || retry.IsReady(l.closed) {
 		l.close()
-		conn, err := port.DialGateway(ctx, r.cfg.Dial, to.Name, to.Address, Protocol)
+		conn, err := transport.DialGateway(ctx, r.cfg.Dial, to.Name, to.Address, Protocol)
 		if err != nil {
 			return err
 		}

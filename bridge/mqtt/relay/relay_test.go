@@ -14,25 +14,25 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
 
 // gateway is a Relay on a site port.
 type gateway struct {
 	*Relay
-	got  chan message.Unstored
+	got  chan record.Unstored
 	stop func()
 }
 
 func startGateway(t *testing.T, key sitekey.Key, self metadata.Member, peers ...metadata.Member) *gateway {
-	p, err := port.Listen(self.Address, key, self.Name)
+	p, err := transport.Listen(self.Address, key, self.Name)
 	await.NoError(t, err)
-	g := &gateway{got: make(chan message.Unstored, 1000)}
+	g := &gateway{got: make(chan record.Unstored, 1000)}
 	dial := func(ctx context.Context, addr, protocol string) (net.Conn, error) {
 		if addr == "silent" {
 			<-ctx.Done()
@@ -40,7 +40,7 @@ func startGateway(t *testing.T, key sitekey.Key, self metadata.Member, peers ...
 		}
 		return p.Dial(ctx, addr, protocol)
 	}
-	g.Relay = New(Config{Peers: func() []metadata.Member { return peers }, Dial: dial, Deliver: func(u message.Unstored) { g.got <- u },
+	g.Relay = New(Config{Peers: func() []metadata.Member { return peers }, Dial: dial, Deliver: func(u record.Unstored) { g.got <- u },
 		Dropped: new(metrics.Counter), Logger: slog.New(slog.DiscardHandler)})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -57,8 +57,8 @@ func startGateway(t *testing.T, key sitekey.Key, self metadata.Member, peers ...
 	return g
 }
 
-func numbered(n int, size int) []message.Unstored {
-	return []message.Unstored{{Message: &message.Message{Topic: fmt.Sprint(n), Payload: make([]byte, size)}}}
+func numbered(n int, size int) []record.Unstored {
+	return []record.Unstored{{Message: &record.Message{Topic: fmt.Sprint(n), Payload: make([]byte, size)}}}
 }
 
 // Messages arrive in order, although another gateway does not respond. The queue for that one is bounded.
@@ -85,10 +85,10 @@ func TestSilentGatewayDelaysNoOther(t *testing.T) {
 }
 
 func TestFrame(t *testing.T) {
-	m := &message.Message{Topic: "a/b", Client: "c", Payload: []byte("x"), Retain: true, Time: time.UnixMilli(1798459200123), ClockUnset: true}
+	m := &record.Message{Topic: "a/b", Client: "c", Payload: []byte("x"), Retain: true, Time: time.UnixMilli(1798459200123), ClockUnset: true}
 	m.Properties.AddUser("unit", "bar")
 	m.Properties.SetField(packet.ContentType, []byte("text/plain"))
-	want := message.Unstored{Message: m, Partition: metadata.PartitionID{Stream: "s", Partition: 3}, Before: 1 << 40, MayBeStored: true}
+	want := record.Unstored{Message: m, Partition: metadata.PartitionID{Stream: "s", Partition: 3}, Before: 1 << 40, MayBeStored: true}
 	frame := encodeFrame(want)
 	got, err := readFrame(bytes.NewReader(frame))
 	await.NoError(t, err)

@@ -18,10 +18,10 @@ import (
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/metric"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -64,7 +64,7 @@ type Config struct {
 	// IsSplit reports whether the messages of a topic may be in several streams; nil if they never are.
 	IsSplit func(topic string) bool
 
-	Report  func(share.Shortage) // nil if shortages are only counted
+	Report  func(quota.Shortage) // nil if shortages are only counted
 	Metrics *metrics.Set         // nil for a new set
 	Logger  *slog.Logger         // nil for slog.Default()
 }
@@ -83,7 +83,7 @@ type Index struct {
 	recent map[string]value // by topic: messages and deletions that the table may not have yet
 	topics []string         // of recent, sorted
 	bytes  int              // size of recent
-	limit  share.Limit      // of recent
+	limit  quota.Limit      // of recent
 
 	problem   string // the last message without room
 	problemAt time.Time
@@ -106,7 +106,7 @@ func New(c Config) *Index {
 		kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
 		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, unsaved: map[string]value{},
 			ranges: map[metadata.PartitionID]rescuedRange{}, files: rescueFiles{dir: c.RescueDir}},
-		limit:   share.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
+		limit:   quota.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
 		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained, since there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}
 	if c.RescueDir != "" {
@@ -163,7 +163,7 @@ func (i *Index) positions() (all []byte) {
 }
 
 // Observe implements fanout.Retained.
-func (i *Index) Observe(m *message.Message) {
+func (i *Index) Observe(m *record.Message) {
 	kind := kindOf(m)
 	if len(m.Payload) > recentInlineMax {
 		kind = inLog
@@ -190,7 +190,7 @@ func (i *Index) growth(topic string, v value) int {
 }
 
 // putRecent stores the value of m in recent, unless its topic is new and there is no room. The mutex is held.
-func (i *Index) putRecent(m *message.Message, v value) {
+func (i *Index) putRecent(m *record.Message, v value) {
 	size := i.growth(m.Topic, v)
 	if _, isKnown := i.recent[m.Topic]; !isKnown {
 		if i.bytes+size > recentBytesMax && !i.admitRecent(m, size) {
@@ -279,10 +279,10 @@ func (i *Index) latest(topic string) value {
 
 // Get implements fanout.Retained. If the message is in a log that can't be read now, it returns
 // nil, and counts the message as missed. So the subscriber's other messages do not wait for it.
-func (i *Index) Get(topic string) *message.Message { return i.load(topic, i.latest(topic)) }
+func (i *Index) Get(topic string) *record.Message { return i.load(topic, i.latest(topic)) }
 
 // load returns the message of a value, as Get does.
-func (i *Index) load(topic string, v value) (m *message.Message) {
+func (i *Index) load(topic string, v value) (m *record.Message) {
 	switch p, _ := v.header(); p.kind {
 	case whole:
 		m = v.message(topic)

@@ -3,7 +3,7 @@ package retained
 import (
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
@@ -30,7 +30,7 @@ func (i *Index) CatchUp(p metadata.PartitionID) error {
 			if m == nil { // a deletion
 				h, _ := v.header()
 				_, holder, _ := v.sender()
-				m = &message.Message{Topic: topic, Holder: holder, Retain: true, Partition: p, Offset: h.offset, Time: time.UnixMilli(h.time), Command: v.command()}
+				m = &record.Message{Topic: topic, Holder: holder, Retain: true, Partition: p, Offset: h.offset, Time: time.UnixMilli(h.time), Command: v.command()}
 			}
 			i.Observe(m)
 		}

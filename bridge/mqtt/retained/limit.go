@@ -4,9 +4,9 @@ import (
 	"maps"
 	"slices"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/segstore/table"
 )
 
@@ -20,13 +20,13 @@ const (
 )
 
 // claim returns the claim of a topic's message.
-func (v value) claim(topic string, size int, class int64, end func()) share.Claim {
+func (v value) claim(topic string, size int, class int64, end func()) quota.Claim {
 	p, _ := v.header()
 	_, holder, _ := v.sender()
 	if len(v) > smallBytesMax {
 		class = rankLarge
 	}
-	return share.Claim{Holder: holder, Name: topic, Size: int64(size), Rank: class + p.time, End: end}
+	return quota.Claim{Holder: holder, Name: topic, Size: int64(size), Rank: class + p.time, End: end}
 }
 
 // makeRoom returns the changes that free room in the table for new messages. If some of these have to give way themselves,
@@ -47,7 +47,7 @@ func (i *Index) makeRoom(found map[string]value) (changes []table.Change) {
 	if size <= messagesBytesMax {
 		return nil
 	}
-	var claims []share.Claim
+	var claims []quota.Claim
 	for topic, v := range all {
 		class := int64(rankNew)
 		_, isStored := i.c.Table.Get(topic)
@@ -61,7 +61,7 @@ func (i *Index) makeRoom(found map[string]value) (changes []table.Change) {
 			}
 		}))
 	}
-	limit := share.Limit{Thing: "retained messages (" + human.Bytes(TableBytesMax) + ")", Max: messagesBytesMax, Report: i.c.Report}
+	limit := quota.Limit{Thing: "retained messages (" + human.Bytes(TableBytesMax) + ")", Max: messagesBytesMax, Report: i.c.Report}
 	limit.Trim(slices.Values(claims))
 	return changes
 }
@@ -80,15 +80,15 @@ func (i *Index) giveWay(topic string, v value, why string) table.Change {
 }
 
 // admitRecent reports whether recent gets room for the message of a new topic. The mutex is held.
-func (i *Index) admitRecent(m *message.Message, size int) bool {
-	claims := func(yield func(share.Claim) bool) {
+func (i *Index) admitRecent(m *record.Message, size int) bool {
+	claims := func(yield func(quota.Claim) bool) {
 		for topic, v := range i.recent {
 			if !yield(v.claim(topic, entryBytes+len(topic)+len(v), rankKnown, func() { i.removeRecent(topic) })) {
 				return
 			}
 		}
 	}
-	if !i.limit.Admit(share.Claim{Holder: m.Holder, Name: m.Topic, Size: int64(size), Rank: rankNew}, claims) {
+	if !i.limit.Admit(quota.Claim{Holder: m.Holder, Name: m.Topic, Size: int64(size), Rank: rankNew}, claims) {
 		return false
 	}
 	i.topics = slices.DeleteFunc(i.topics, func(topic string) bool { return i.recent[topic] == nil })

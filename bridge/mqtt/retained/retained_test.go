@@ -15,8 +15,8 @@ import (
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/record"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest/ingesttest"
@@ -225,7 +225,7 @@ func TestImportedRecords(t *testing.T) {
 		s.publish(0, "door", "closed")
 		for topic, payload := range map[string]string{"oven": "250", "door": "", "fan": "on"} {
 			r := batch.Record{Key: []byte(topic), Value: []byte(payload), Timestamp: time.Now().UnixMilli(),
-				Headers: []batch.RecordHeader{{Key: message.HeaderRetain, Value: []byte("1")}, {Key: message.HeaderImported}}}
+				Headers: []batch.RecordHeader{{Key: record.HeaderRetain, Value: []byte("1")}, {Key: record.HeaderImported}}}
 			if err := ingesttest.Append(t.Context(), s.records, metadata.PartitionID{Stream: "mqtt"}, r); err != nil {
 				t.Fatal(err)
 			}
@@ -240,7 +240,7 @@ func TestImportedRecords(t *testing.T) {
 // The table gets a topic while a subscription looks its topics up.
 func TestMatchDuringUpdate(t *testing.T) {
 	f := &fakeTable{s: &site{values: map[string][]byte{}}}
-	x, m := New(Config{Table: f}), &message.Message{Topic: "a/1", Payload: []byte("on")}
+	x, m := New(Config{Table: f}), &record.Message{Topic: "a/1", Payload: []byte("on")}
 	x.Observe(m)
 	f.afterRange = func(string) { f.PutAll(t.Context(), []table.Change{{Key: m.Topic, Value: encode(m, whole)}}) }
 	for range 2 { // the second time, both parts have it
@@ -315,7 +315,7 @@ func (s *site) expireRecords() {
 // A large message is in a partition that can't be read now. It is counted as missed.
 func TestLargeMessageIsMissed(t *testing.T) {
 	x := New(Config{Table: &fakeTable{s: &site{}}, Logs: func(metadata.PartitionID) (fanout.Log, error) { return nil, errors.New("out of reach") }})
-	x.Observe(&message.Message{Topic: "camera", Payload: make([]byte, recentInlineMax+1)})
+	x.Observe(&record.Message{Topic: "camera", Payload: make([]byte, recentInlineMax+1)})
 	if m, missed := x.Get("camera"), x.missed.Get(); m != nil || missed != 1 {
 		t.Errorf("got message %v, %d missed, want none and 1", m, missed)
 	}
@@ -414,7 +414,7 @@ func TestRecentIsLimited(t *testing.T) {
 	const topics = 4000
 	for n := range int64(2 * topics) {
 		payload := make([]byte, 1+n/topics*(recentInlineMax-1))
-		x.Observe(&message.Message{Topic: fmt.Sprintf("%05d", n%topics), Payload: payload, Offset: n})
+		x.Observe(&record.Message{Topic: fmt.Sprintf("%05d", n%topics), Payload: payload, Offset: n})
 	}
 	size := 0
 	for topic, v := range x.recent {
@@ -466,7 +466,7 @@ func TestExpiryWithoutClock(t *testing.T) {
 
 // A value has all parts of its message. Reading a damaged value does not panic.
 func TestValue(t *testing.T) {
-	m := &message.Message{Topic: "a/b", Client: "dev", Holder: share.Holder{User: "press"}, Payload: []byte("x"), QoS: 2, Time: time.UnixMilli(1e12), Offset: 1 << 40,
+	m := &record.Message{Topic: "a/b", Client: "dev", Holder: quota.Holder{User: "press"}, Payload: []byte("x"), QoS: 2, Time: time.UnixMilli(1e12), Offset: 1 << 40,
 		Partition: metadata.PartitionID{Stream: "mqtt", Partition: 7}}
 	m.Properties.SetField(packet.ContentType, []byte("text"))
 	m.Properties.AddUser("k", "v")
@@ -499,16 +499,16 @@ func TestSeed(t *testing.T) {
 			s.publish(0, "in-table", "device")
 			time.Sleep(2 * updateInterval)
 			s.publish(0, "in-log", "device")
-			var seed []*message.Message
+			var seed []*record.Message
 			for _, topic := range []string{"in-table", "in-log", "later", "deleted", "alone"} {
-				seed = append(seed, &message.Message{Topic: topic, Payload: []byte("seed"), Time: time.Now(), Partition: metadata.PartitionID{Stream: "mqtt"}})
+				seed = append(seed, &record.Message{Topic: topic, Payload: []byte("seed"), Time: time.Now(), Partition: metadata.PartitionID{Stream: "mqtt"}})
 			}
 			if err := g.Seed(t.Context(), seed, replaces); err != nil {
 				t.Fatal(err)
 			}
-			gone := &message.Message{Topic: "gone", Payload: []byte("seed"), Partition: seed[0].Partition}
+			gone := &record.Message{Topic: "gone", Payload: []byte("seed"), Partition: seed[0].Partition}
 			for range 2 { // the second seed deletes it
-				if err := g.Seed(t.Context(), []*message.Message{gone}, replaces); err != nil {
+				if err := g.Seed(t.Context(), []*record.Message{gone}, replaces); err != nil {
 					t.Fatal(err)
 				}
 				gone.Payload = nil

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
@@ -15,7 +15,7 @@ import (
 // its Partition. Every record of its topic is newer than such a message, and replaces it. If replaces is set, only records are
 // newer that the logs on this gateway don't have yet. A message without a payload deletes its topic.
 // Seed may be called again after an error.
-func (i *Index) Seed(ctx context.Context, messages []*message.Message, replaces bool) error {
+func (i *Index) Seed(ctx context.Context, messages []*record.Message, replaces bool) error {
 	positions, found := map[metadata.PartitionID]table.Change{}, map[metadata.PartitionID]map[string]value{}
 	for _, m := range messages {
 		p := m.Partition
@@ -45,7 +45,7 @@ func (i *Index) Seed(ctx context.Context, messages []*message.Message, replaces 
 }
 
 // CheckSeed returns an error if an empty table has no room for messages.
-func CheckSeed(messages []*message.Message) error {
+func CheckSeed(messages []*record.Message) error {
 	size := int64(0)
 	for _, m := range messages {
 		size += int64(table.SizeOf(m.Topic, encode(m, whole)))

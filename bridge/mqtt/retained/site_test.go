@@ -17,8 +17,8 @@ import (
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/record"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -34,7 +34,7 @@ type site struct {
 	store    *segstore.Store
 	records  *ingest.Accumulator
 	leader   atomic.Pointer[string] // of all partitions
-	holder   share.Holder           // of the next messages
+	holder   quota.Holder           // of the next messages
 	isUnset  bool                   // the clock is not set, and shows 1970
 	isDown   atomic.Bool            // no partition can be read
 	failures int                    // the first writes of a gateway that starts fail
@@ -116,9 +116,9 @@ func (s *site) publish(p int32, topic, payload string, change ...func(*packet.Pu
 	for _, f := range change {
 		f(&publish)
 	}
-	var m message.Mapper
+	var m record.Mapper
 	done := make(confirmed, 1)
-	form, now := message.Form{Key: []byte(topic), Holder: s.holder}, time.Now()
+	form, now := record.Form{Key: []byte(topic), Holder: s.holder}, time.Now()
 	if s.isUnset {
 		now = time.Unix(100, 0)
 		form.ClockMark = func(dst []byte, _ time.Time) []byte { return batch.AppendClockMark(dst, "boot", 100_000) }
@@ -204,7 +204,7 @@ func (g *gateway) retained(filter string) map[string]string {
 // recorder is a subscriber that takes all messages, and records the retained ones.
 type recorder struct{ got map[string]string }
 
-func (r *recorder) Deliver(m *message.Message, delivery fanout.Delivery) bool {
+func (r *recorder) Deliver(m *record.Message, delivery fanout.Delivery) bool {
 	if delivery.Retain && delivery.Retained {
 		r.got[m.Topic] = string(m.Payload)
 	}

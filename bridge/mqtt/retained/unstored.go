@@ -6,7 +6,7 @@ import (
 	"maps"
 	"time"
 
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 )
 
@@ -16,7 +16,7 @@ const unstoredPause = 200 * time.Millisecond
 
 // Keep retains a message that has no record, since the disk is full. New subscribers at this gateway get it at once. Run writes
 // it to the table, which has reserved room, for the other gateways and for the next start.
-func (i *Index) Keep(u message.Unstored) {
+func (i *Index) Keep(u record.Unstored) {
 	v := encode(u.Message, kindOf(u.Message))
 	h, rest := v.header()
 	h.flags, h.partition, h.offset = h.flags|unstored, u.Partition, u.Before-1

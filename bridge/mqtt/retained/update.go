@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -265,24 +265,24 @@ func (c *collector) read(p metadata.PartitionID, records *batch.RawReader, one [
 	if err := records.Reset(one, batch.DecodedBytesMax); err != nil {
 		return err
 	}
-	if !records.Contains(message.HeaderRetain) {
+	if !records.Contains(record.HeaderRetain) {
 		return nil
 	}
 	for r, err := range batch.Records(one, batch.DecodedBytesMax) {
 		if err != nil {
 			return err
 		}
-		if r.Offset < from || message.IsCopy(&r) {
+		if r.Offset < from || record.IsCopy(&r) {
 			continue
 		}
-		if topic := message.TopicOf(&r); message.IsRetained(&r) && message.IsTopic(topic) {
-			c.add(message.FromRecord(p, &r, topic))
+		if topic := record.TopicOf(&r); record.IsRetained(&r) && record.IsTopic(topic) {
+			c.add(record.FromRecord(p, &r, topic))
 		}
 	}
 	return nil
 }
 
-func (c *collector) add(m *message.Message) {
+func (c *collector) add(m *record.Message) {
 	v := encode(m, kindOf(m))
 	c.bytes += len(m.Topic) + len(v) - len(c.last[m.Topic])
 	c.last[m.Topic] = v

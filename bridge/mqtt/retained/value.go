@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
-	share "cistern/gossip/base/quota"
+	"cistern/bridge/record"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 )
 
@@ -43,7 +43,7 @@ type valueHeader struct {
 }
 
 // encode returns the value of m.
-func encode(m *message.Message, kind byte) value {
+func encode(m *record.Message, kind byte) value {
 	p := valueHeader{kind: kind, partition: m.Partition, offset: m.Offset, time: m.Time.UnixMilli()}
 	if m.ClockUnset {
 		p.flags |= clockUnset
@@ -95,7 +95,7 @@ func (v value) header() (p valueHeader, rest []byte) {
 }
 
 // sender returns the client id and the holder of the message's publisher, and the rest of v behind them.
-func (v value) sender() (client string, h share.Holder, rest []byte) {
+func (v value) sender() (client string, h quota.Holder, rest []byte) {
 	_, rest = v.header()
 	r := reader{rest}
 	client, h.Address, _ = strings.Cut(string(r.text()), "\x00")
@@ -105,7 +105,7 @@ func (v value) sender() (client string, h share.Holder, rest []byte) {
 }
 
 // command returns the fields of a command from upstream, or nil for another message.
-func (v value) command() *message.Command {
+func (v value) command() *record.Command {
 	h, rest := v.header()
 	if h.partition.Stream != metadata.OrdersStream {
 		return nil
@@ -115,7 +115,7 @@ func (v value) command() *message.Command {
 	if len(fields) < 5 {
 		return nil
 	}
-	return &message.Command{After: message.ParseBarrier(fields[3]), Device: fields[4]}
+	return &record.Command{After: record.ParseBarrier(fields[3]), Device: fields[4]}
 }
 
 // follows reports whether v is a command that the site accepted after another message. ok is false if v is no command, or its
@@ -134,7 +134,7 @@ func (v value) follows(other valueHeader) (follows, ok bool) {
 func (v value) withoutMessage() value {
 	p, _ := v.header()
 	_, h, _ := v.sender()
-	return encode(&message.Message{Partition: p.partition, Offset: p.offset, Time: time.UnixMilli(p.time), Holder: h, Command: v.command()}, inLog)
+	return encode(&record.Message{Partition: p.partition, Offset: p.offset, Time: time.UnixMilli(p.time), Holder: h, Command: v.command()}, inLog)
 }
 
 // reader reads the fields of a value. After an error b is nil, and all fields are zero.
@@ -189,7 +189,7 @@ func (v value) repeats(old value) bool {
 }
 
 // message returns the message of a value, or nil if the kind is not whole, or v can't be read.
-func (v value) message(topic string) *message.Message {
+func (v value) message(topic string) *record.Message {
 	p, _ := v.header()
 	client, holder, rest := v.sender()
 	if p.kind != whole || len(rest) == 0 {
@@ -200,9 +200,9 @@ func (v value) message(topic string) *message.Message {
 	if n <= 0 || publish.Decode(packet.V5, rest[0]&0x0f, slices.Clone(rest[1+n:])) != nil {
 		return nil
 	}
-	m := &message.Message{Topic: topic, Client: client, Holder: holder, Payload: publish.Payload, QoS: publish.QoS, Retain: true,
+	m := &record.Message{Topic: topic, Client: client, Holder: holder, Payload: publish.Payload, QoS: publish.QoS, Retain: true,
 		Time: time.UnixMilli(p.time), ClockUnset: p.flags&clockUnset != 0, Properties: publish.Properties, Command: v.command(),
-		Partition: p.partition, Offset: p.offset, Size: message.Overhead + len(topic) + len(v)}
+		Partition: p.partition, Offset: p.offset, Size: record.Overhead + len(topic) + len(v)}
 	if v.isUnstored() {
 		m.Partition, m.Offset = metadata.PartitionID{}, 0
 	}
@@ -211,7 +211,7 @@ func (v value) message(topic string) *message.Message {
 }
 
 // kindOf returns whole, or deleted for a message without a payload.
-func kindOf(m *message.Message) byte {
+func kindOf(m *record.Message) byte {
 	if len(m.Payload) == 0 {
 		return deleted
 	}

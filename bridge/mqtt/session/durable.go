@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
@@ -21,7 +21,7 @@ type Config struct {
 	Gateway string                    // name of this gateway
 	IsAlive func(gateway string) bool // reports whether another gateway of the site is alive; nil for a gateway on its own
 	Publish Publish                   // publishes wills
-	Report  func(share.Shortage)      // may be nil
+	Report  func(quota.Shortage)      // may be nil
 	Logger  *slog.Logger
 
 	// Expiry is how long a session with the expiry Forever stays without a connection; 0 for ever. It also applies to
@@ -73,7 +73,7 @@ type Durable struct {
 	lostWills int
 	expired   int // sessions that have expired
 	refused   refused
-	limit     share.Limit // of Config.Table
+	limit     quota.Limit // of Config.Table
 
 	keys keyIndex // of Config.Table and clients; changed with mu held
 

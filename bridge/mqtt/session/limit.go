@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"cistern/gossip/base/human"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/segstore/table"
 )
 
@@ -27,8 +27,8 @@ const (
 	rankAbandoned // its client has never come back, as those with a new id at each start
 )
 
-func newLimit(thing string, bytesMax int, report func(share.Shortage)) share.Limit {
-	return share.Limit{Thing: fmt.Sprintf("%s (%s)", thing, human.Bytes(int64(bytesMax))), Spare: int64(bytesMax / sparePart), Report: report}
+func newLimit(thing string, bytesMax int, report func(quota.Shortage)) quota.Limit {
+	return quota.Limit{Thing: fmt.Sprintf("%s (%s)", thing, human.Bytes(int64(bytesMax))), Spare: int64(bytesMax / sparePart), Report: report}
 }
 
 // admit returns an error if the entry of a client may not change from old to value. It may end other sessions for room.
@@ -41,14 +41,14 @@ func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
 	if old != nil {
 		part = growthPart
 	}
-	claims := func(yield func(share.Claim) bool) {
+	claims := func(yield func(quota.Claim) bool) {
 		for id, value := range d.c.Table.Range("") {
 			if c, ok := d.claim(id, value, used); ok && id != cl.id && !yield(c) {
 				return
 			}
 		}
 	}
-	wanted := share.Claim{Holder: cl.entry.Holder(), Name: ClientID(cl.id), Size: int64(growth), Rank: rankWanted}
+	wanted := quota.Claim{Holder: cl.entry.Holder(), Name: ClientID(cl.id), Size: int64(growth), Rank: rankWanted}
 	if _, bytesMax := d.c.Table.Usage(); float64(*used+growth) > part*float64(bytesMax) && !d.limit.Admit(wanted, claims) {
 		return errShare
 	}
@@ -58,17 +58,17 @@ func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
 
 // claim returns the claim of a value in the table. It returns false if the value is no session, or is about to be removed.
 // Its End lowers used. mu is held.
-func (d *Durable) claim(id string, value []byte, used *int) (share.Claim, bool) {
+func (d *Durable) claim(id string, value []byte, used *int) (quota.Claim, bool) {
 	stored, _ := decodeEntry(value)
 	e := d.orOwn(id, stored)
 	if stored == nil || e == nil || e.State == nil && e.Will == nil {
-		return share.Claim{}, false
+		return quota.Claim{}, false
 	}
 	size, rank := table.SizeOf(id, value), int64(e.opened)
 	if !e.Connected && !e.Resumed {
 		rank += rankAbandoned
 	}
-	return share.Claim{Holder: e.Holder(), Name: ClientID(id), Size: int64(size), Rank: rank, End: func() {
+	return quota.Claim{Holder: e.Holder(), Name: ClientID(id), Size: int64(size), Rank: rank, End: func() {
 		*used -= size
 		d.giveWay(id, e.Connected)
 	}}, true
@@ -98,10 +98,10 @@ func (d *Durable) trimOwners() (changes []table.Change) {
 	if int64(used) <= limit.Max {
 		return nil
 	}
-	limit.Trim(func(yield func(share.Claim) bool) {
+	limit.Trim(func(yield func(quota.Claim) bool) {
 		for id, value := range d.c.IDOwners.Range("") {
 			p, _ := decodeIDOwner(value)
-			c := share.Claim{Holder: p.Holder(), Name: id, Size: int64(table.SizeOf(id, value)), Rank: int64(p.At),
+			c := quota.Claim{Holder: p.Holder(), Name: id, Size: int64(table.SizeOf(id, value)), Rank: int64(p.At),
 				End: func() { changes = append(changes, table.Change{Key: id}) }}
 			if !p.IsRegular {
 				c.Rank += rankAbandoned

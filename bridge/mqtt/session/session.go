@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 )
 
@@ -100,11 +100,11 @@ type Owner struct {
 const NoACL = "-"
 
 // Holder returns the holder for which the owner's sessions are counted.
-func (o Owner) Holder() share.Holder {
+func (o Owner) Holder() quota.Holder {
 	if o.Address != "" {
-		return share.Holder{Address: o.Address}
+		return quota.Holder{Address: o.Address}
 	}
-	return share.Holder{User: o.User}
+	return quota.Holder{User: o.User}
 }
 
 // Client has the part of a CONNECT that is about the session.

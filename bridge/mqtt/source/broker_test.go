@@ -13,7 +13,7 @@ import (
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/client"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/segstore/ingest"
 )
@@ -24,7 +24,7 @@ func TestMosquittoMessagesAreStoredInOrder(t *testing.T) {
 	publish(t, p, "plant/state", 9001, 9003, true) // the broker retains 9003
 	a := &fakeAppender{}
 	s := newTestSource(t, m.config(), a)
-	s.SetRetained(func(string) (*message.Message, bool) { return &message.Message{Payload: []byte("9003")}, false })
+	s.SetRetained(func(string) (*record.Message, bool) { return &record.Message{Payload: []byte("9003")}, false })
 	run(t, s)
 	await.True(t, isConnected(s), "connection")
 	await.True(t, func() bool { return s.Status().SkippedRetained == 1 }, "the retained message")

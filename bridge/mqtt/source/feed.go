@@ -9,7 +9,7 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/pahoconn"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -72,14 +72,14 @@ func (c *connection) isOwn(m *inbound) bool {
 
 // feed appends the messages of the window in order, one at a time.
 func (c *connection) feed() {
-	var record batch.Record
+	var rec batch.Record
 	for {
 		seq, m, err := c.window.next(c.ctx)
 		if err != nil {
 			return
 		}
-		record = batch.Record{Headers: record.Headers[:0]}
-		switch err := c.store(m, &record, seq); {
+		rec = batch.Record{Headers: rec.Headers[:0]}
+		switch err := c.store(m, &rec, seq); {
 		case err == nil:
 			continue // Complete allows the acknowledgement
 		case c.ctx.Err() != nil:
@@ -93,11 +93,11 @@ func (c *connection) feed() {
 }
 
 // store gives a message its topic on site, and appends it. A message that matches no rule keeps its topic, as in Mosquitto.
-func (c *connection) store(m *inbound, record *batch.Record, seq uint64) error {
+func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 	remote := m.Topic
-	local, _ := c.toLocal.Map(message.UnsafeString(remote))
-	m.Topic = message.UnsafeBytes(local)
-	partition, err := c.router.Map(&m.Publish, record)
+	local, _ := c.toLocal.Map(record.UnsafeString(remote))
+	m.Topic = record.UnsafeBytes(local)
+	partition, err := c.router.Map(&m.Publish, rec)
 	if err != nil {
 		return err
 	}
@@ -108,16 +108,16 @@ func (c *connection) store(m *inbound, record *batch.Record, seq uint64) error {
 			return errSkipped
 		}
 		if isFirst || !c.mayBeQueued() { // a change of a known value is no older than the last connection
-			record.Headers = slices.Insert(record.Headers, 0, batch.RecordHeader{Key: message.HeaderSnapshot, Value: []byte("1")})
+			rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSnapshot, Value: []byte("1")})
 		}
 	}
-	if c.wouldReturn(local, message.UnsafeString(remote)) {
-		record.Headers = slices.Insert(record.Headers, 0, batch.RecordHeader{Key: message.HeaderSource, Value: []byte(c.uplink.URL)})
+	if c.wouldReturn(local, record.UnsafeString(remote)) {
+		rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSource, Value: []byte(c.uplink.URL)})
 	}
 	if m.Retain && c.isShared {
 		c.snapshots.noteReceived(remote)
 	}
-	err = c.append(partition, record, m.QoS, seq)
+	err = c.append(partition, rec, m.QoS, seq)
 	if err == nil && m.Retain {
 		track(&c.snapshots.stored, hashOf(m.Topic), hashOf(m.Payload))
 	}

@@ -19,7 +19,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
 	"cistern/bridge/mqtt/topicmap"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 )
 
@@ -28,7 +28,7 @@ type Uplink struct {
 	URL    string
 	Prefix string         // of all topics there
 	Topics topicmap.Rules // of a bridge, with Prefix applied; nil if the uplink sends all records
-	Origin message.Origin
+	Origin record.Origin
 	IsV311 func() bool // reports whether the uplink's broker supports only MQTT 3.1.1
 }
 

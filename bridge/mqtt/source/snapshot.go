@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/client"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 )
 
 // Retained returns the site's retained message of a topic, or nil if there is none or it can't be read. isInBacklog
 // reports whether the uplink has yet to send that message. Without a message, it reports whether the uplink has a backlog, which
 // may have the deletion of the topic.
-type Retained func(topic string) (m *message.Message, isInBacklog bool)
+type Retained func(topic string) (m *record.Message, isInBacklog bool)
 
 // SetRetained lets the source skip the retained messages that the site has already. It is called before Run.
 func (s *Source) SetRetained(r Retained) { s.retained = r }

@@ -9,7 +9,7 @@ import (
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 )
 
 // With MQTT 3.1.1, only the first retained message of a topic after SUBACK can be skipped, and only if the site has its value.
@@ -17,7 +17,7 @@ func TestSnapshotWithoutIdentifiers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{}
 		s, b, _ := start(t, testConfig, a, func(s *Source) {
-			s.SetRetained(func(string) (*message.Message, bool) { return &message.Message{Payload: []byte("same")}, false })
+			s.SetRetained(func(string) (*record.Message, bool) { return &record.Message{Payload: []byte("same")}, false })
 		})
 		p, id := b.accept(true), 0
 		send := func(topic, value string) {

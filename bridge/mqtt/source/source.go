@@ -11,7 +11,7 @@ import (
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -114,7 +114,7 @@ func newSource(config Config, router Router, appender Appender, log *slog.Logger
 		log:      log.With("source", config.URL),
 		timing:   defaultTiming,
 		dialNet:  new(net.Dialer).DialContext,
-		retained: func(string) (*message.Message, bool) { return nil, false },
+		retained: func(string) (*record.Message, bool) { return nil, false },
 		toLocal:  config.Topics.ToLocal(), toRemote: config.Topics.ToRemote(), subscriptions: subscriptionsOf(config.Topics),
 	}
 	s.rejected = retry.NewLogLimiter(s.log)

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // Failures counts the connections from each address that ended before the login. If there are too many, further connections
@@ -31,7 +31,7 @@ func NewFailures(perSecond, burst int) *Failures {
 func (f *Failures) Allows(a netip.Addr, now time.Time) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b := f.from[share.Network(a)]
+	b := f.from[quota.Network(a)]
 	return b == nil || b.TokensAt(now) >= 1
 }
 
@@ -39,7 +39,7 @@ func (f *Failures) Allows(a netip.Addr, now time.Time) bool {
 func (f *Failures) Add(a netip.Addr, now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	a = share.Network(a)
+	a = quota.Network(a)
 	b := f.from[a]
 	if b == nil {
 		if len(f.from) >= failuresMax {

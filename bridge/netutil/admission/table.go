@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"sync"
 
-	share "cistern/gossip/base/quota"
+	"cistern/gossip/base/quota"
 )
 
 // Table has the connections of a server. At a limit, a connection of the holder with the most ends: see package share.
@@ -19,17 +19,17 @@ type Table struct {
 }
 
 type pool struct {
-	share.Limit
+	quota.Limit
 	conns map[*Conn]struct{}
 }
 
 // NewTable returns a Table for pendingMax connections before the login, and clientsMax after it. name describes the
 // connections, and setting names the second limit, such as "connections_max = 100 in [mqtt]". report may be nil.
-func NewTable(pendingMax, clientsMax int, name, setting string, report func(share.Shortage)) *Table {
+func NewTable(pendingMax, clientsMax int, name, setting string, report func(quota.Shortage)) *Table {
 	return &Table{
-		pending: pool{share.Limit{Thing: fmt.Sprintf("%s that do not log in (at most %d)", name, pendingMax),
+		pending: pool{quota.Limit{Thing: fmt.Sprintf("%s that do not log in (at most %d)", name, pendingMax),
 			Max: int64(pendingMax), Spare: int64(pendingMax), Report: report}, map[*Conn]struct{}{}},
-		clients: pool{share.Limit{Thing: fmt.Sprintf("%s (%s)", name, setting), Max: int64(clientsMax), Report: report}, map[*Conn]struct{}{}},
+		clients: pool{quota.Limit{Thing: fmt.Sprintf("%s (%s)", name, setting), Max: int64(clientsMax), Report: report}, map[*Conn]struct{}{}},
 	}
 }
 
@@ -120,8 +120,8 @@ func (c *Conn) moveTo(p *pool) {
 }
 
 // claim returns the claim of c. Of a user's connections, those of the address with the most give way first.
-func (c *Conn) claim() share.Claim {
-	claim := share.Claim{Holder: share.HolderOf(c.user, c.from), Size: 1, Rank: c.rank, End: func() {
+func (c *Conn) claim() quota.Claim {
+	claim := quota.Claim{Holder: quota.HolderOf(c.user, c.from), Size: 1, Rank: c.rank, End: func() {
 		c.moveTo(nil)
 		c.end()
 	}}
@@ -131,8 +131,8 @@ func (c *Conn) claim() share.Claim {
 	return claim
 }
 
-func (p *pool) claims() iter.Seq[share.Claim] {
-	return func(yield func(share.Claim) bool) {
+func (p *pool) claims() iter.Seq[quota.Claim] {
+	return func(yield func(quota.Claim) bool) {
 		for c := range p.conns {
 			if !yield(c.claim()) {
 				return

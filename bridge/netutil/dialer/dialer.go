@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"cistern/bridge/netutil/progress"
-	port "cistern/gossip/transport"
+	"cistern/gossip/transport"
 )
 
 const (
@@ -75,9 +75,9 @@ func (d *Dialer) connect(ctx context.Context, network, address string) (net.Conn
 }
 
 func (d *Dialer) dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
-	limitSegments := port.LimitSegments
+	limitSegments := transport.LimitSegments
 	if d.LosesLarge() {
-		limitSegments = port.SmallSegments
+		limitSegments = transport.SmallSegments
 	}
 	var tried attempts
 	dialer := net.Dialer{Control: func(network, address string, socket syscall.RawConn) error {
@@ -113,7 +113,7 @@ func (d *Dialer) LosesLarge() bool {
 // noteEnd notes the last state of a connection. An outage stalls connections too. So a stall counts only if its
 // connection was opened after another stall: small packets have passed between the two. The caller holds d.mu.
 func (d *Dialer) noteEnd(opened time.Time, s progress.State) {
-	if s.Retransmits < retransmitsMin || s.Pending <= port.SmallSegmentBytes || s.Acked > ackedMax {
+	if s.Retransmits < retransmitsMin || s.Pending <= transport.SmallSegmentBytes || s.Acked > ackedMax {
 		return
 	}
 	now := time.Now()

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -75,7 +75,7 @@ func streamsConfig(partitions int, partitioner string) (config string) {
 func awaitSync(ctx context.Context, socket string, partitions int) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	client := status.NewClient(socket)
+	client := api.NewClient(socket)
 	var cause error
 	for {
 		d, err := client.Status(ctx)
@@ -94,7 +94,7 @@ func awaitSync(ctx context.Context, socket string, partitions int) error {
 }
 
 // checkSync returns an error that names the first partition for which awaitSync waits.
-func checkSync(d *status.Document, partitions int) error {
+func checkSync(d *api.Document, partitions int) error {
 	for _, s := range d.Streams {
 		if metadata.IsTable(s.Name) {
 			continue // not declared: the site creates these later

@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
@@ -182,7 +182,7 @@ func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, 
 		all = append(all, g)
 	}
 	for _, g := range all {
-		await.NoError(t, g.AwaitStatus(await.Context(t), func(d *status.Document) bool { return len(d.MQTT.Listeners) > 0 }))
+		await.NoError(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return len(d.MQTT.Listeners) > 0 }))
 	}
 	return b, isSame
 }

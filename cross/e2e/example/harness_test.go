@@ -17,7 +17,7 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 	"go.yaml.in/yaml/v3"
 
-	kafka "cistern/cross/internal/apachekafka"
+	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
@@ -32,7 +32,7 @@ var (
 	must         = rigtest.Must
 	libraries, _ = filepath.Abs("../../../build/clients")
 	cistern      string // path of the program
-	libs         *kafka.Libs
+	libs         *apachekafka.Libs
 	compose      struct {
 		Services map[string]struct {
 			Image       string
@@ -65,7 +65,7 @@ func fetchKafka() error {
 		return err
 	}
 	_, version, _ := strings.Cut(compose.Services["kafka"].Image, ":")
-	libs, err = kafka.FetchVersion(context.Background(), "../../../build/kafka", version, log.Printf)
+	libs, err = apachekafka.FetchVersion(context.Background(), "../../../build/kafka", version, log.Printf)
 	return err
 }
 
@@ -129,13 +129,13 @@ func publicDir(t *testing.T) string {
 }
 
 // startKafka starts a broker with the settings in compose.yaml.
-func startKafka(t *testing.T) *kafka.Broker {
+func startKafka(t *testing.T) *apachekafka.Broker {
 	properties := map[string]string{"auto.create.topics.enable": "true"} // Kafka's default
 	for key, value := range compose.Services["kafka"].Environment {
 		properties[strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(key, "KAFKA_"), "_", "."))] = value
 	}
 	delete(properties, "log.dirs")
-	b, err := kafka.NewBroker(t.Context(), libs, kafka.Options{Dir: t.TempDir(), Listen: "127.0.0.1:9092", Properties: properties})
+	b, err := apachekafka.NewBroker(t.Context(), libs, apachekafka.Options{Dir: t.TempDir(), Listen: "127.0.0.1:9092", Properties: properties})
 	must(t, err)
 	t.Cleanup(b.Kill)
 	must(t, b.Start(t.Context()))

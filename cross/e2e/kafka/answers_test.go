@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"cistern/bridge/drain/kafkasink"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/cross/internal/apachekafka"
 	"cistern/gossip/base/await"
 )
@@ -91,7 +91,7 @@ func TestReplacedTimestampIsInHeader(t *testing.T) {
 	for _, r := range readRecords(t, b, log.id.Stream) {
 		own := int64(0)
 		for _, h := range r.Headers {
-			if h.Key == message.HeaderTime {
+			if h.Key == record.HeaderTime {
 				own, _ = strconv.ParseInt(string(h.Value), 10, 64)
 			}
 		}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
@@ -63,12 +63,12 @@ func awaitMoreInCluster(t *testing.T, b *apachekafka.Broker) {
 // warnings has all warnings about the centre that a gateway has reported.
 type warnings struct {
 	mu      sync.Mutex
-	details map[status.Code]string
+	details map[api.Code]string
 }
 
 // collectWarnings polls a gateway's status until the test ends.
 func collectWarnings(t *testing.T, g *rig.Gateway) *warnings {
-	w := &warnings{details: map[status.Code]string{}}
+	w := &warnings{details: map[api.Code]string{}}
 	stop, done := make(chan struct{}), make(chan struct{})
 	t.Cleanup(func() { close(stop); <-done })
 	go func() {
@@ -87,11 +87,11 @@ func collectWarnings(t *testing.T, g *rig.Gateway) *warnings {
 	return w
 }
 
-func (w *warnings) add(d *status.Document) {
+func (w *warnings) add(d *api.Document) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, h := range d.Health {
-		if h.Code == status.UplinkDown || h.Code == status.DrainStopped || h.Code == status.Quarantined {
+		if h.Code == api.UplinkDown || h.Code == api.DrainStopped || h.Code == api.Quarantined {
 			w.details[h.Code] = h.Detail
 		}
 	}

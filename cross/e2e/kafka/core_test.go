@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/cross/internal/apachekafka"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -43,7 +43,7 @@ func TestKillWithUnansweredRequests(t *testing.T) {
 	must(t, fleet.Stop())
 	must(t, g.AwaitDrained(await.Context(t), nil))
 	v, err := l.Compare(func(visit func(topic string, payload []byte)) error {
-		return central.NewReader(b.Addr()).Each(await.Context(t), metadata.DefaultStream, func(r central.Record) { visit(r.Key, r.Value) })
+		return fakekafka.NewReader(b.Addr()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) { visit(r.Key, r.Value) })
 	})
 	must(t, err)
 	t.Logf("%d messages confirmed, %d records at the centre", v.Confirmed, v.Arrived)

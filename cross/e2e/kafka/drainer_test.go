@@ -22,7 +22,7 @@ import (
 	"cistern/bridge/drain/sinktest"
 	bridge "cistern/bridge/kafka"
 	"cistern/cross/internal/apachekafka"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -199,7 +199,7 @@ func checkReceived(t *testing.T, b *apachekafka.Broker, log *backlog, from int64
 // received returns the values of all records at the broker.
 func received(t *testing.T, b *apachekafka.Broker, log *backlog) (values []string) {
 	t.Helper()
-	must(t, central.NewReader(b.Addr()).Each(await.Context(t), log.id.Stream, func(r central.Record) {
+	must(t, fakekafka.NewReader(b.Addr()).Each(await.Context(t), log.id.Stream, func(r fakekafka.Record) {
 		values = append(values, string(r.Value))
 	}))
 	return values

@@ -10,8 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/await"
 )
@@ -30,7 +30,7 @@ func TestReportsInCompactedTopic(t *testing.T) {
 	defer client.Close()
 	sent := int64(0)
 	produce := func(gateway string) {
-		r := status.Report{Version: status.ReportVersion, Site: "plant", Gateway: gateway, NextSeconds: 60, Backlog: status.Backlog{Records: sent}}
+		r := api.Report{Version: api.ReportVersion, Site: "plant", Gateway: gateway, NextSeconds: 60, Backlog: api.Backlog{Records: sent}}
 		value, err := json.Marshal(r)
 		must(t, err)
 		record := &kgo.Record{Key: []byte(r.Key()), Value: value, Timestamp: time.Now().Add(-time.Hour)} // a wrong clock

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"cistern/cross/internal/apachekafka"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
@@ -76,7 +76,7 @@ func startGateway(t *testing.T, b *apachekafka.Broker, more string) *rig.Gateway
 // awaitMoreRecords waits until more records arrive at the broker.
 func awaitMoreRecords(t *testing.T, b *apachekafka.Broker) {
 	t.Helper()
-	reader := central.NewReader(b.Addr())
+	reader := fakekafka.NewReader(b.Addr())
 	before := int64(-1)
 	await.True(t, func() bool {
 		n, err := reader.Count(await.Context(t), metadata.DefaultStream)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
@@ -23,7 +23,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	desk, press := rigtest.NewDesk(t, b.Addr()), rigtest.ConnectPress(t, g.Address, nil)
 	awaitStatus := func(wanted func(*downlink.Status) bool) {
 		t.Helper()
-		must(t, g.AwaitStatus(await.Context(t), func(d *status.Document) bool { return wanted(d.Downlink) }))
+		must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return wanted(d.Downlink) }))
 	}
 	// whileOff changes the centre while the gateway is stopped. Then the device must get these orders, and no others.
 	whileOff := func(change func(), gap string, ids ...string) {

@@ -14,10 +14,10 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/cross/internal/apachekafka"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -179,7 +179,7 @@ func TestUplinkPage(t *testing.T) {
 	}
 
 	must(t, g.AwaitDrained(await.Context(t), nil))
-	reader := central.NewReader(s.Addr())
+	reader := fakekafka.NewReader(s.Addr())
 	if n, err := reader.Count(await.Context(t), metadata.DefaultStream); err != nil || n != ledger.Tally().Confirmed {
 		t.Errorf("got %d records at the centre, %v; want %d", n, err, ledger.Tally().Confirmed)
 	}
@@ -189,5 +189,5 @@ func TestUplinkPage(t *testing.T) {
 		n, err := reader.Count(t.Context(), metadata.StatusStream)
 		return err == nil && n > 0
 	}, "a report at the centre")
-	must(t, g.AwaitStatus(await.Context(t), func(d *status.Document) bool { return !strings.Contains(fmt.Sprint(d.Health), "no right") }))
+	must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !strings.Contains(fmt.Sprint(d.Health), "no right") }))
 }

@@ -15,7 +15,7 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 	"github.com/prometheus/prometheus/promql"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 )
@@ -57,8 +57,8 @@ func TestFullDisk(t *testing.T) {
 			}
 		}
 	}()
-	rigtest.Must(t, g.AwaitStatus(ctx, func(d *status.Document) bool {
-		return slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == status.DiskFullRefusing })
+	rigtest.Must(t, g.AwaitStatus(ctx, func(d *api.Document) bool {
+		return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.DiskFullRefusing })
 	}))
 
 	full := scrape(t, g)

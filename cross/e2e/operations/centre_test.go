@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/guarantees"
 	"cistern/cross/internal/rig"
 )
@@ -100,6 +100,6 @@ func deleteTopic(ctx context.Context, w *walk, _ []string) error {
 	defer w.uplink.Hold()() // or the topic gets records that seenAtCentre never has
 	return w.trackDestroyed(ctx, guarantees.UpstreamLostRecords, func() error {
 		maps.Copy(w.deleted, w.seenAtCentre)
-		return central.NewReader(w.centre.Address()).Delete(ctx, stream)
+		return fakekafka.NewReader(w.centre.Address()).Delete(ctx, stream)
 	})
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 )
@@ -48,9 +48,9 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), await.Limit) // missing records have used up the time
 	defer cancel()
-	last := map[string]*status.Document{} // by disk
+	last := map[string]*api.Document{} // by disk
 	for _, g := range w.gateways {
-		if err := g.AwaitStatus(ctx, func(d *status.Document) bool { last[g.topic()] = d; return true }); err != nil {
+		if err := g.AwaitStatus(ctx, func(d *api.Document) bool { last[g.topic()] = d; return true }); err != nil {
 			return nil, err
 		}
 		w.noteReports(last[g.topic()])
@@ -82,8 +82,8 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 }
 
 // noteReports notes the possible duplicates of which a gateway warns.
-func (w *walk) noteReports(d *status.Document) {
-	if slices.ContainsFunc(d.Health, func(a status.ActiveWarning) bool { return a.Code == status.PossibleDuplicates }) {
+func (w *walk) noteReports(d *api.Document) {
+	if slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == api.PossibleDuplicates }) {
 		w.reported = append(w.reported, d.Unproven.Ranges...)
 	}
 }

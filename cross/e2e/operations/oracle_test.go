@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"cistern/bridge/drain"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/guarantees"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/metadata"
@@ -36,7 +36,7 @@ func newOracle() oracle {
 }
 
 // judge compares the records upstream with the ledger. It returns the faults that no exception covers, and the number of the others.
-func (o *oracle) judge(ledger *rig.Ledger, upstream []central.Record) (faults []rig.Fault, excused map[guarantees.Exception]int) {
+func (o *oracle) judge(ledger *rig.Ledger, upstream []fakekafka.Record) (faults []rig.Fault, excused map[guarantees.Exception]int) {
 	v, _ := ledger.Compare(func(visit func(string, []byte)) error {
 		for _, r := range upstream {
 			visit(r.Key, r.Value)
@@ -57,7 +57,7 @@ func (o *oracle) judge(ledger *rig.Ledger, upstream []central.Record) (faults []
 
 // orderFaults returns the records that first arrive behind a newer one in the same upstream partition, and those after which their
 // topic changes the partition.
-func orderFaults(upstream []central.Record) (faults []rig.Fault) {
+func orderFaults(upstream []fakekafka.Record) (faults []rig.Fault) {
 	type source struct {
 		topic     string
 		partition int32
@@ -218,7 +218,7 @@ func (o *oracle) disksOf(all ...record) map[string]bool {
 }
 
 // explain describes where the first record of each kind of fault and topic is, upstream and on disks.
-func (o *oracle) explain(faults []rig.Fault, upstream []central.Record) string {
+func (o *oracle) explain(faults []rig.Fault, upstream []fakekafka.Record) string {
 	var text strings.Builder
 	describe := func(r record, what string) {
 		fmt.Fprintf(&text, "%s %d, %s:\n", r.Topic, r.Seq, what)
@@ -299,9 +299,9 @@ func TestOracle(t *testing.T) {
 			if c.change != nil {
 				c.change(&o)
 			}
-			var arrived []central.Record
+			var arrived []fakekafka.Record
 			for _, seq := range c.arrived {
-				r := central.Record{Key: "t", Value: payload("t", max(seq, -seq))}
+				r := fakekafka.Record{Key: "t", Value: payload("t", max(seq, -seq))}
 				if seq < 0 {
 					r.Partition = 1
 				}

@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/guarantees"
 	"cistern/gossip/metadata"
 )
@@ -95,8 +95,8 @@ func (w *walk) atCentre(ctx context.Context) (records, error) {
 	return stored, err
 }
 
-func (w *walk) readCentre(ctx context.Context) (all []central.Record, err error) {
-	err = central.NewReader(w.centre.Address()).Each(ctx, stream, func(r central.Record) { all = append(all, r) })
+func (w *walk) readCentre(ctx context.Context) (all []fakekafka.Record, err error) {
+	err = fakekafka.NewReader(w.centre.Address()).Each(ctx, stream, func(r fakekafka.Record) { all = append(all, r) })
 	return all, err
 }
 

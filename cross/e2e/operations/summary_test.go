@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/guarantees"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/metadata"
@@ -37,7 +37,7 @@ func (g *gateway) noteErasure() {
 
 // checkSummary returns an error if the gateway with this disk says that all is safe, although it has seen its site lose the disk with
 // the last copy of a lost record. Orphaned logs don't count until the site has adopted them: only their own gateway knows of them.
-func (o *oracle) checkSummary(disk string, d *status.Document, lost []record) error {
+func (o *oracle) checkSummary(disk string, d *api.Document, lost []record) error {
 	text := d.Summary.Text
 	claimsSafety := d.Summary.IsWell || strings.Contains(text, "Nothing is lost") || strings.Contains(text, "safe")
 	if !claimsSafety || d.Site == nil {
@@ -87,7 +87,7 @@ func TestOracleChecksSummary(t *testing.T) {
 		{"a1", "x", "b is down. Nothing is lost.", false},
 		{"a0", "y", "b is down. Nothing is lost.", false},
 	} {
-		d := &status.Document{Summary: status.Summary{Text: c.text}, Site: &status.Site{ID: c.site}}
+		d := &api.Document{Summary: api.Summary{Text: c.text}, Site: &api.Site{ID: c.site}}
 		if err := o.checkSummary(c.disk, d, []record{r}); (err != nil) != c.isFault {
 			t.Errorf("%+v: got error %v", c, err)
 		}

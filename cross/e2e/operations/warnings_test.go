@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/quorum"
 )
 
@@ -22,23 +22,23 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 	}
 	for _, a := range d.Health {
 		switch a.Code {
-		case status.GatewayRemoved:
+		case api.GatewayRemoved:
 			g.w.note("%s was removed from its site: cistern site remove", g.Name)
 			return forget(ctx, g)
-		case status.SiteNoQuorum:
+		case api.SiteNoQuorum:
 			if g.seesAll(d.Site) {
 				return g.w.recoverSite(ctx, g.site)
 			}
-		case status.PartitionLeaderless:
+		case api.PartitionLeaderless:
 			if g.seesAll(d.Site) {
 				return g.electLeaders(d)
 			}
-		case status.SiteConflict:
+		case api.SiteConflict:
 			if g.isInLesserSite(ctx, d.Site) {
 				g.w.note("%s is in a second site with the same key: cistern site remove", g.Name)
 				return forget(ctx, g)
 			}
-		case status.SiteForming:
+		case api.SiteForming:
 			if n := len(g.w.members(g.site)); g.expect > n && d.Site.WaitsFor == "" {
 				g.w.note("%s waits for %d gateways, but its site has %d now: change bootstrap_expect", g.Name, g.expect, n)
 				return g.restart(ctx)
@@ -62,7 +62,7 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 
 // isInLesserSite reports whether another site with the gateway's key has a majority and at least as many gateways. Of two
 // equal ones, that with the lower ID stays.
-func (g *gateway) isInLesserSite(ctx context.Context, own *status.Site) bool {
+func (g *gateway) isInLesserSite(ctx context.Context, own *api.Site) bool {
 	sizes, hasQuorum := map[string]int{}, map[string]bool{}
 	for _, m := range g.w.members(g.site) {
 		if d, err := m.Status(ctx); err == nil && d.Site != nil && d.Site.ID != "" {
@@ -85,9 +85,9 @@ func (g *gateway) hasLeft(name string) bool {
 }
 
 // removeFormerMembers runs cistern site remove for gateways that have left the site.
-func (g *gateway) removeFormerMembers(s *status.Site) {
+func (g *gateway) removeFormerMembers(s *api.Site) {
 	for _, m := range s.Members {
-		if !g.hasLeft(m.Name) || m.ID == 0 || m.State == status.MemberAlive {
+		if !g.hasLeft(m.Name) || m.ID == 0 || m.State == api.MemberAlive {
 			continue
 		}
 		if _, err := g.Run("site", "remove", m.Name, "--yes"); err == nil { // after an error, the next call tries again
@@ -98,7 +98,7 @@ func (g *gateway) removeFormerMembers(s *status.Site) {
 
 // electLeaders runs cistern partitions elect --unclean for all partitions without a leader.
 // Their in-sync replicas have left the site, or their logs were orphaned.
-func (g *gateway) electLeaders(d *status.Document) error {
+func (g *gateway) electLeaders(d *api.Document) error {
 	for _, s := range d.Streams {
 		for _, p := range s.Partitions {
 			if p.Leader != "" {
@@ -106,7 +106,7 @@ func (g *gateway) electLeaders(d *status.Document) error {
 			}
 			id := fmt.Sprintf("%s/%d", s.Name, p.Partition)
 			if _, err := g.Run("partitions", "elect", id, "--unclean", "--yes"); err == nil { // after an error, the next call tries again
-				if !strings.HasSuffix(p.Awaits, status.AwaitsElection) { // an orphaned log is drained, so this election excuses no loss
+				if !strings.HasSuffix(p.Awaits, api.AwaitsElection) { // an orphaned log is drained, so this election excuses no loss
 					g.w.noteUncleanElection(s.ID(&p))
 				}
 				g.w.note("%s has no leader: cistern partitions elect --unclean", id)
@@ -118,9 +118,9 @@ func (g *gateway) electLeaders(d *status.Document) error {
 
 // seesAll reports whether all current members of the site are alive in this gateway's status.
 // Then no other gateway will come back.
-func (g *gateway) seesAll(s *status.Site) bool {
+func (g *gateway) seesAll(s *api.Site) bool {
 	for _, m := range g.w.members(g.site) {
-		if seen := s.Member(m.Name); seen == nil || seen.State != status.MemberAlive {
+		if seen := s.Member(m.Name); seen == nil || seen.State != api.MemberAlive {
 			return false
 		}
 	}

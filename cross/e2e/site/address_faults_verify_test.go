@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/packet"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
@@ -195,13 +195,13 @@ func TestAddressConflictIsReported(t *testing.T) {
 			inHost(t, other, add)
 			began := time.Now()
 			for _, g := range s.Gateways {
-				awaitAddressWarning(t, status.AddressConflict, hardware, g)
+				awaitAddressWarning(t, api.AddressConflict, hardware, g)
 			}
 			figure(t, "until all gateways warn", time.Since(began), 30*time.Second)
 			must(t, other.Unplug())
 			began = time.Now()
 			for _, g := range s.Gateways {
-				must(t, g.AwaitStatus(await.Context(t), func(d *status.Document) bool { return !hasWarning(d, status.AddressConflict) }))
+				must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !hasWarning(d, api.AddressConflict) }))
 			}
 			figure(t, "until no gateway warns", time.Since(began), 30*time.Second)
 		})

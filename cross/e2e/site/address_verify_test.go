@@ -20,7 +20,7 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/retry"
 )
@@ -43,12 +43,12 @@ func watchHolders(t *testing.T, s *Site, a netip.Addr) {
 }
 
 // awaitAddressWarning waits until one of these gateways has a warning with a text.
-func awaitAddressWarning(t *testing.T, code status.Code, text string, among ...*Gateway) {
+func awaitAddressWarning(t *testing.T, code api.Code, text string, among ...*Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
 		return slices.ContainsFunc(among, func(g *Gateway) bool {
 			d, err := g.quickStatus(t.Context())
-			return err == nil && slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == code && strings.Contains(w.Detail, text) })
+			return err == nil && slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == code && strings.Contains(w.Detail, text) })
 		})
 	}, "%s with %q", code, text)
 }
@@ -69,7 +69,7 @@ func TestAddressIsNeverTwice(t *testing.T) {
 			}, "the holder not to send from the site's address")
 			must(t, s.Net.CutOff(holder.Host, Hosts(s.Others(holder)...)...))
 			awaitHolder(t, a, s.Others(holder)...)
-			awaitAddressWarning(t, status.AddressVacant, "", holder)
+			awaitAddressWarning(t, api.AddressVacant, "", holder)
 		})
 	}
 }
@@ -99,9 +99,9 @@ func TestAddressFaultsAreNamed(t *testing.T) {
 	runAsNobody(withoutRights, "-all")
 	inHost(t, s.Gateways[1].Host, "ip address add "+floating4.String()+" dev eth0") // as keepalived would
 	startAll(t, s, s.Gateways...)
-	awaitAddressWarning(t, status.AddressUnusable, "CAP_NET_ADMIN", withoutRights)
-	awaitAddressWarning(t, status.AddressUnusable, "has 10.77.0.100/24 already", s.Gateways[1])
-	awaitAddressWarning(t, status.AddressVacant, "another machine has it", able)
+	awaitAddressWarning(t, api.AddressUnusable, "CAP_NET_ADMIN", withoutRights)
+	awaitAddressWarning(t, api.AddressUnusable, "has 10.77.0.100/24 already", s.Gateways[1])
+	awaitAddressWarning(t, api.AddressVacant, "another machine has it", able)
 	if able.has(a) {
 		t.Error("a gateway has taken the address of another machine")
 	}
@@ -110,7 +110,7 @@ func TestAddressFaultsAreNamed(t *testing.T) {
 	awaitHolder(t, a, able)
 
 	withoutRights.Kill()
-	awaitAddressWarning(t, status.AddressVacant, "no majority", able)
+	awaitAddressWarning(t, api.AddressVacant, "no majority", able)
 	if able.has(a) {
 		t.Error("a gateway without a majority has the address")
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
@@ -42,7 +42,7 @@ func shutDown(t *testing.T, s *Site, order ...*Gateway) {
 	for i, g := range order {
 		must(t, g.Terminate())
 		if left := len(s.Gateways) - i - 1; 2*left > len(s.Gateways) {
-			awaitPartitions(t, s, func(p *status.Partition) bool { return len(p.ISR) == 1 || !slices.Contains(p.ISR, g.Gateway.Name) })
+			awaitPartitions(t, s, func(p *api.Partition) bool { return len(p.ISR) == 1 || !slices.Contains(p.ISR, g.Gateway.Name) })
 		}
 	}
 }
@@ -54,7 +54,7 @@ func awaitAvailable(t *testing.T, s *Site, f *Fleet, survivors []*Gateway) time.
 	began := time.Now()
 	s.Uplink.Restore(s.Centre.Address())
 	isSurvivor := func(name string) bool { return slices.Contains(survivors, s.byName(name)) }
-	must(t, survivors[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
+	must(t, survivors[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
 		for stream, p := range d.Partitions() {
 			isWritable := len(p.ISR) >= p.MinInsync && isSurvivor(p.Leader) && allOf(p.ISR, isSurvivor)
 			if !isWritable && !metadata.IsOfGateway(stream.Name) {

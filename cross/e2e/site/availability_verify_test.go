@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/segstore"
 )
 
@@ -88,7 +88,7 @@ func TestMissingPackedFilesStopNoPartition(t *testing.T) {
 			s.Uplink.Cut()
 			f := s.StartFleet(t.Context(), 2*partitions, 0, devicesMove, s.Gateways...)
 			for _, g := range s.Gateways {
-				awaitState(t, g, "repacked segments", func(d *status.Document) bool { return d.Storage.RepackedSegments >= 4 })
+				awaitState(t, g, "repacked segments", func(d *api.Document) bool { return d.Storage.RepackedSegments >= 4 })
 			}
 			must(t, f.Stop())
 			awaitReplicated(t, s)
@@ -105,7 +105,7 @@ func TestMissingPackedFilesStopNoPartition(t *testing.T) {
 			startAll(t, s, s.Gateways...)
 			awaitAvailable(t, s, s.StartFleet(t.Context(), 2*partitions, slowInterval, devicesMove, s.Gateways...), s.Gateways)
 			for _, g := range damaged {
-				awaitState(t, g, "repaired records", func(d *status.Document) bool { return d.Site.Mended > 0 && len(d.Site.Mending) == 0 })
+				awaitState(t, g, "repaired records", func(d *api.Document) bool { return d.Site.Mended > 0 && len(d.Site.Mending) == 0 })
 			}
 			finishAndCheck(t, s)
 		})
@@ -136,8 +136,8 @@ func TestUncleanElectionTakesMostCompleteReplica(t *testing.T) {
 	must(t, ahead.Terminate())
 	lost.Kill()
 	startAll(t, s, behind, ahead)
-	awaitState(t, behind, "no leaders", func(d *status.Document) bool {
-		return hasWarning(d, status.PartitionLeaderless) && len(d.Site.Names(func(m *status.Member) bool { return m.Fenced })) == 1
+	awaitState(t, behind, "no leaders", func(d *api.Document) bool {
+		return hasWarning(d, api.PartitionLeaderless) && len(d.Site.Names(func(m *api.Member) bool { return m.Fenced })) == 1
 	})
 	out, err := behind.Run("partitions", "elect", "--unclean", "--yes")
 	must(t, err)

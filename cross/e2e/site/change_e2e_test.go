@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -25,7 +25,7 @@ func TestFourthGatewayGetsReplicas(t *testing.T) {
 	must(t, fourth.Start(ctx))
 	atFourth := s.StartFleet(ctx, 3, 5*interval, devicesStay, fourth)
 	awaitConfirmed(t, s, 100)
-	replicas := func(d *status.Document) (n int) {
+	replicas := func(d *api.Document) (n int) {
 		for _, p := range Partitions(d) {
 			if slices.Contains(p.ISR, fourth.Gateway.Name) {
 				n++
@@ -78,7 +78,7 @@ func TestReplicasMoveAfterReplaceAfter(t *testing.T) {
 	awaitConfirmed(t, s, 50)
 	down.Kill()
 	killed := time.Now()
-	awaitPartitions(t, s, func(p *status.Partition) bool {
+	awaitPartitions(t, s, func(p *api.Partition) bool {
 		return !slices.Contains(p.Replicas, down.Gateway.Name) && len(p.ISR) == 3
 	})
 	if took := time.Since(killed); took < after {
@@ -96,7 +96,7 @@ func TestGatewayWithoutJoinAddressesRestarts(t *testing.T) {
 		began := time.Now()
 		first.Kill()
 		must(t, first.Start(t.Context()))
-		must(t, first.AwaitStatus(await.Context(t), func(d *status.Document) bool {
+		must(t, first.AwaitStatus(await.Context(t), func(d *api.Document) bool {
 			return d.Site != nil && d.Site.Self() != nil && !d.Site.Self().Fenced && d.Site.Self().Incarnation > 0 && len(d.Site.Members) == 3 && d.Site.Quorum.Leader != ""
 		}))
 		must(t, s.AwaitInSync(t.Context()))

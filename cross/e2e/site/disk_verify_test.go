@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 )
@@ -46,7 +46,7 @@ func awaitRefusal(t *testing.T, s *Site) {
 	}, "the gateway to confirm no more messages")
 	d, err := s.Gateways[0].Status(t.Context())
 	must(t, err)
-	if status.Healthy(d.Health) {
+	if api.Healthy(d.Health) {
 		t.Errorf("no message is confirmed, but the gateway reports that it is healthy: %+v", d.Health)
 	}
 }
@@ -97,16 +97,16 @@ func TestLeaderWithBadDiskIsReplaced(t *testing.T) {
 			s := startSiteWith(t, 3, &Site{toml: Stream(0, 0), sendsNoise: true, data: filepath.Join(d.Dir, "data"), rebalanceAfter: "10m",
 				internalTOML: "segment_bytes = '2MiB'"})
 			bad, others := s.Gateways[0], s.Gateways[1:]
-			must(t, others[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
-				return slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return p.Leader == bad.Gateway.Name })
+			must(t, others[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
+				return slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return p.Leader == bad.Gateway.Name })
 			}))
 			s.Uplink.Cut()
 			f := s.StartFleet(t.Context(), 256, 0, devicesStay, others...)
 			awaitConfirmed(t, s, 1000)
 			fail(t, d)
 			began := time.Now()
-			must(t, others[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
-				return !slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return slices.Contains(p.ISR, bad.Gateway.Name) })
+			must(t, others[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
+				return !slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return slices.Contains(p.ISR, bad.Gateway.Name) })
 			}))
 			awaitConfirmed(t, s, 1000)
 			figure(t, "until all partitions are writable", time.Since(began), availableWithin)

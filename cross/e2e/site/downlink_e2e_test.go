@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
@@ -98,7 +98,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	ids = append(send(), send()...) // the topic is longer than before
 	s.Uplink.Restore(s.Centre.Address())
 	take(connect(s.Gateways[2]), ids)
-	must(t, s.Gateways[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
+	must(t, s.Gateways[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
 		return d.Downlink.Counts == downlink.Counts{Stored: int64(sent), Delivered: int64(sent), Expired: 1} && d.Downlink.LastGap != nil
 	}))
 }

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -103,7 +103,7 @@ func TestGatewayWithUplinkDrainsForAll(t *testing.T) {
 	d, err := b.quickStatus(ctx)
 	must(t, err)
 	for _, p := range Partitions(d) {
-		if p.Role == status.RoleLeader && p.Backlog.Records == p.HighWatermark {
+		if p.Role == api.RoleLeader && p.Backlog.Records == p.HighWatermark {
 			t.Errorf("%s leads partition %d, but its cursor does not move: %+v", b.Gateway.Name, p.Partition, p)
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 )
 
@@ -65,7 +65,7 @@ func (g *Gateway) Resume() error {
 const statusTimeout = 2 * time.Second
 
 // quickStatus is Status with statusTimeout.
-func (g *Gateway) quickStatus(ctx context.Context) (*status.Document, error) {
+func (g *Gateway) quickStatus(ctx context.Context) (*api.Document, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	return g.Status(ctx)

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -15,14 +15,14 @@ import (
 // served, and the status names the fault. (60 s)
 func TestLinksThatPassOnlySomePackets(t *testing.T) {
 	for name, test := range map[string]struct {
-		match    string      // for nft
-		isServed bool        // also the devices of that gateway
-		warning  status.Code // "": none is needed
+		match    string   // for nft
+		isServed bool     // also the devices of that gateway
+		warning  api.Code // "": none is needed
 	}{
 		"tunnel of 1400 bytes": {"meta length > 1400", true, ""},
-		"tunnel of 1000 bytes": {"meta length > 1000", true, status.LargePacketsLost},
-		"site port":            {"tcp dport " + sitePort, false, status.LinkBroken},
-		"UDP":                  {"meta l4proto udp", true, status.UDPBlocked},
+		"tunnel of 1000 bytes": {"meta length > 1000", true, api.LargePacketsLost},
+		"site port":            {"tcp dport " + sitePort, false, api.LinkBroken},
+		"UDP":                  {"meta l4proto udp", true, api.UDPBlocked},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startSite(t, 3, Stream(3, 2))
@@ -41,7 +41,7 @@ func TestLinksThatPassOnlySomePackets(t *testing.T) {
 			}
 			f := s.StartFleet(t.Context(), 12, interval, devicesStay, homes...)
 			if test.warning != "" {
-				must(t, homes[0].AwaitStatus(await.Context(t), func(d *status.Document) bool { return hasWarning(d, test.warning) }))
+				must(t, homes[0].AwaitStatus(await.Context(t), func(d *api.Document) bool { return hasWarning(d, test.warning) }))
 			} else { // a new connection begins with large packets
 				victim.Kill()
 				must(t, victim.Start(t.Context()))

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -23,9 +23,9 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 			t.Fatalf("%v: %v\n%s", args, err, out)
 		}
 	}
-	awaitPartition := func(wanted func(p *status.Partition) bool) {
+	awaitPartition := func(wanted func(p *api.Partition) bool) {
 		t.Helper()
-		must(t, a.AwaitStatus(await.Context(t), func(d *status.Document) bool {
+		must(t, a.AwaitStatus(await.Context(t), func(d *api.Document) bool {
 			return len(Partitions(d)) > 0 && wanted(&Partitions(d)[0])
 		}))
 	}
@@ -37,9 +37,9 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	run("site", "evacuate", a.Gateway.Name)
 	run("site", "evacuate", s.Gateways[1].Gateway.Name)
 	run("config", "set", "stream.mqtt.replicas=1", "--force") // the uplink is down
-	awaitPartition(func(p *status.Partition) bool { return slices.Equal(p.Replicas, []string{lost.Gateway.Name}) })
+	awaitPartition(func(p *api.Partition) bool { return slices.Equal(p.Replicas, []string{lost.Gateway.Name}) })
 	lost.Kill()
-	awaitPartition(func(p *status.Partition) bool { return p.Leader == "" })
+	awaitPartition(func(p *api.Partition) bool { return p.Leader == "" })
 	run("partitions", "elect", "mqtt/0", "--unclean", "--yes")
 	run("site", "remove", lost.Gateway.Name, "--yes")
 	checkCentre(t, s, f)
@@ -52,7 +52,7 @@ func TestOrdersWithoutMajority(t *testing.T) {
 	last := s.Gateways[0]
 	s.Gateways[1].Kill()
 	s.Gateways[2].Kill()
-	must(t, last.AwaitStatus(await.Context(t), func(d *status.Document) bool { return d.Site.NoMajority() != "" }))
+	must(t, last.AwaitStatus(await.Context(t), func(d *api.Document) bool { return d.Site.NoMajority() != "" }))
 	for _, order := range []string{
 		"user add press-7 --generate", "config set log.level=warn", "drain pause", "site evacuate gateway-2",
 	} {
@@ -60,7 +60,7 @@ func TestOrdersWithoutMajority(t *testing.T) {
 			t.Errorf("%s: got %v, want that the site has no majority", order, err)
 		}
 	}
-	must(t, last.AwaitStatus(await.Context(t), func(d *status.Document) bool { return len(d.Site.Alive()) == 1 }))
+	must(t, last.AwaitStatus(await.Context(t), func(d *api.Document) bool { return len(d.Site.Alive()) == 1 }))
 	if _, err := last.Run("site", "remove", "gateway-2", "--yes"); err == nil || !strings.Contains(err.Error(), "stop this gateway, and run `cistern site remove gateway-2 gateway-3`") {
 		t.Errorf("site remove: got %v, want the steps of a recovery", err)
 	}

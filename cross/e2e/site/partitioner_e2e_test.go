@@ -6,7 +6,7 @@ import (
 	"encoding/json"
 	"testing"
 
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/gossip/base/await"
 )
 
@@ -30,7 +30,7 @@ func TestPartitionerGatewayKeepsDevicesTogether(t *testing.T) {
 	finishAndCheck(t, s, f)
 
 	records := 0
-	must(t, central.NewReader(s.Centre.Address()).Each(await.Context(t), stream, func(r central.Record) {
+	must(t, fakekafka.NewReader(s.Centre.Address()).Each(await.Context(t), stream, func(r fakekafka.Record) {
 		var m struct{ By string }
 		must(t, json.Unmarshal(r.Value, &m))
 		if owner := s.byName(seen[r.Partition].Replicas[0]); m.By != owner.Address {

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -138,8 +138,8 @@ func TestMinorityConfirmsNothing(t *testing.T) {
 	for _, g := range minor {
 		d, err := g.quickStatus(ctx)
 		must(t, err)
-		if !hasWarning(d, status.SiteNoQuorum) {
-			t.Errorf("%s is in the minority, but has no warning %s: %+v", g.Gateway.Name, status.SiteNoQuorum, d.Health)
+		if !hasWarning(d, api.SiteNoQuorum) {
+			t.Errorf("%s is in the minority, but has no warning %s: %+v", g.Gateway.Name, api.SiteNoQuorum, d.Health)
 		}
 	}
 	finishAndCheck(t, s, inMajor, inMinor)
@@ -156,7 +156,7 @@ func TestMembersChangeDuringCut(t *testing.T) {
 	was := elections(t, s)
 	first, err := d.quickStatus(ctx)
 	must(t, err)
-	isNewMember := func(of *status.Document) bool { // registered with another ID than before
+	isNewMember := func(of *api.Document) bool { // registered with another ID than before
 		m := of.Site.Self()
 		return m != nil && m.Incarnation > 0 && m.ID != first.Site.Self().ID
 	}
@@ -181,13 +181,13 @@ func TestMembersChangeDuringCut(t *testing.T) {
 		t.Error("no frame was dropped, want some")
 	}
 	// Ask c, which is with the majority.
-	must(t, c.AwaitStatus(await.Context(t), func(of *status.Document) bool { return electionsIn(of) > was }))
+	must(t, c.AwaitStatus(await.Context(t), func(of *api.Document) bool { return electionsIn(of) > was }))
 	// d restarts with its old raft log, and learns that it was removed. But if another gateway that was
 	// down still has d in its raft configuration, d registers as a new member.
 	must(t, s.Net.EndCuts())
 	must(t, d.Start(ctx))
 	removed := false
-	must(t, d.AwaitStatus(await.Context(t), func(of *status.Document) bool {
+	must(t, d.AwaitStatus(await.Context(t), func(of *api.Document) bool {
 		removed = of.Site.Quorum.Removed
 		return removed || isNewMember(of)
 	}))

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/guarantees"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
@@ -71,14 +71,14 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	f := s.StartFleet(ctx, 12, interval, devicesStay, last)
 	awaitConfirmed(t, s, 300)
 	others[0].Kill()
-	awaitPartitions(t, s, func(q *status.Partition) bool {
+	awaitPartitions(t, s, func(q *api.Partition) bool {
 		return q.Partition != p.Partition || !slices.Contains(q.ISR, others[0].Gateway.Name)
 	})
 	others[1].Kill()
 	// Two of four gateways are no quorum: without a third one the ISR can't shrink.
 	must(t, others[0].Start(ctx))
 	must(t, s.Net.CutOff(others[0].Host, last.Host))
-	awaitPartitions(t, s, func(q *status.Partition) bool {
+	awaitPartitions(t, s, func(q *api.Partition) bool {
 		return q.Partition != p.Partition || len(q.ISR) == 1 && q.ISR[0] == last.Gateway.Name
 	})
 	awaitConfirmed(t, s, 300)   // with one replica
@@ -89,9 +89,9 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	s.Ledger.EachConfirmed(func(topic string, seq int64) { lastBeforeElection[topic] = seq })
 	must(t, s.Net.EndCuts())
 	must(t, others[1].Start(ctx))
-	must(t, others[0].AwaitStatus(await.Context(t), func(d *status.Document) bool {
+	must(t, others[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
 		return len(Partitions(d)) > 0 && Partitions(d)[p.Partition].Leader == "" &&
-			slices.ContainsFunc(d.Health, func(a status.ActiveWarning) bool { return a.Code == status.PartitionLeaderless })
+			slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == api.PartitionLeaderless })
 	}))
 	if out, err := others[0].Run("partitions", "elect", partitionName(p.Partition)); err == nil {
 		t.Errorf("elected without --unclean, want an error:\n%s", out)
@@ -102,7 +102,7 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	if !strings.Contains(out, "Given up") || !strings.Contains(out, "offset") {
 		t.Errorf("the output of an unclean election does not name the lost records:\n%s", out)
 	}
-	led := awaitPartitions(t, s, func(q *status.Partition) bool { return q.Partition != p.Partition || q.Leader != "" })
+	led := awaitPartitions(t, s, func(q *api.Partition) bool { return q.Partition != p.Partition || q.Leader != "" })
 	if n := Partitions(led)[p.Partition].Unclean; n != 1 {
 		t.Errorf("got %d unclean elections, want 1", n)
 	}

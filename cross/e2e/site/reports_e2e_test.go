@@ -16,8 +16,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -49,8 +49,8 @@ func simulate(t *testing.T, centre string) {
 	must(t, err)
 	defer client.Close()
 	for i := range simulated {
-		r := status.Report{Version: status.ReportVersion, Site: fmt.Sprint("plant-", i/3), Gateway: fmt.Sprint("gateway-", i%3+1),
-			NextSeconds: 3600, Uplink: "up", Backlog: status.Backlog{OldestSeconds: -1}}
+		r := api.Report{Version: api.ReportVersion, Site: fmt.Sprint("plant-", i/3), Gateway: fmt.Sprint("gateway-", i%3+1),
+			NextSeconds: 3600, Uplink: "up", Backlog: api.Backlog{OldestSeconds: -1}}
 		if i == simulated-1 {
 			r.NextSeconds = 1
 		}

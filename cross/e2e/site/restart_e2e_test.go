@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 // Tests of core_e2e_test.go and alone_e2e_test.go with more repetitions.
@@ -93,7 +93,7 @@ func TestRandomKillsLoseNothing(t *testing.T) {
 }
 
 // partitionsLedBy returns the partitions that a gateway leads.
-func partitionsLedBy(d *status.Document, g *Gateway) (all []int32) {
+func partitionsLedBy(d *api.Document, g *Gateway) (all []int32) {
 	for _, p := range Partitions(d) {
 		if p.Leader == g.Gateway.Name {
 			all = append(all, p.Partition)

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/agent/api"
+	"cistern/cross/internal/fakekafka"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -122,7 +122,7 @@ func finishAndCheckExcept(t *testing.T, s *Site, damaged *Gateway) {
 	f, err := Examine(journals, insync, s.Ledger)
 	must(t, err)
 	var arrived []Record
-	must(t, central.NewReader(s.Centre.Address()).Each(await.Context(t), metadata.DefaultStream, func(r central.Record) {
+	must(t, fakekafka.NewReader(s.Centre.Address()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) {
 		arrived = append(arrived, Record{r.Key, r.Value})
 	}))
 	must(t, f.AddCentre(arrived, s.Ledger))
@@ -164,9 +164,9 @@ func openBatches(t *testing.T, g *Gateway) (batches int) {
 }
 
 // awaitState waits until wanted returns true for a gateway's status. state describes it in the failure message.
-func awaitState(t *testing.T, g *Gateway, state string, wanted func(d *status.Document) bool) {
+func awaitState(t *testing.T, g *Gateway, state string, wanted func(d *api.Document) bool) {
 	t.Helper()
-	var last status.Document
+	var last api.Document
 	if !await.Until(func() bool {
 		d, err := g.quickStatus(t.Context())
 		if err == nil {
@@ -192,7 +192,7 @@ func TestLeaderMendsRecords(t *testing.T) {
 	if n == 0 {
 		t.Error("got no mended records, want some")
 	}
-	awaitState(t, g, "a warning about mended records", func(d *status.Document) bool { return hasWarning(d, status.RecordsMended) })
+	awaitState(t, g, "a warning about mended records", func(d *api.Document) bool { return hasWarning(d, api.RecordsMended) })
 	finishAndCheckExcept(t, s, g)
 }
 
@@ -206,7 +206,7 @@ func TestLeaderRepairsPackedRecords(t *testing.T) {
 	s.Uplink.Cut()
 	g := leader(t, s)
 	f := s.StartFleet(t.Context(), 6, 0, devicesMove, s.Gateways...)
-	awaitState(t, g, "repacked segments", func(d *status.Document) bool { return d.Storage.RepackedSegments >= 4 })
+	awaitState(t, g, "repacked segments", func(d *api.Document) bool { return d.Storage.RepackedSegments >= 4 })
 	must(t, f.Stop())
 	awaitReplicated(t, s)
 	n, err := segstore.Inspect(g.Data)
@@ -228,8 +228,8 @@ func TestLeaderRepairsPackedRecords(t *testing.T) {
 	finishAndCheckExcept(t, s, g)
 }
 
-func hasWarning(d *status.Document, code status.Code) bool {
-	return slices.ContainsFunc(d.Health, func(w status.ActiveWarning) bool { return w.Code == code })
+func hasWarning(d *api.Document, code api.Code) bool {
+	return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == code })
 }
 
 // Records on the flash of a gateway are damaged while it is down. It reads its open segments when it
@@ -246,8 +246,8 @@ func TestRestartMendsRecords(t *testing.T) {
 	damageBatches(t, g, damageInterval)
 	must(t, g.Start(t.Context()))
 	for _, source := range []*Gateway{g, s.Others(g)[0]} { // one may not know yet that g left the ISR
-		awaitState(t, source, "all replicas in sync", func(d *status.Document) bool {
-			return (source != g || d.Site.Mended > 0) && !slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return p.UnderReplicated })
+		awaitState(t, source, "all replicas in sync", func(d *api.Document) bool {
+			return (source != g || d.Site.Mended > 0) && !slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return p.UnderReplicated })
 		})
 	}
 	n := mended(t, g)
@@ -270,11 +270,11 @@ func TestMendingWaitsForReplica(t *testing.T) {
 	other.Kill()
 	damageBatches(t, g, damageInterval)
 	s.Uplink.Restore(s.Centre.Address())
-	awaitState(t, g, "waiting for "+other.Gateway.Name, func(d *status.Document) bool {
-		hasWrong := slices.ContainsFunc(d.Site.Mending, func(m status.Mending) bool {
+	awaitState(t, g, "waiting for "+other.Gateway.Name, func(d *api.Document) bool {
+		hasWrong := slices.ContainsFunc(d.Site.Mending, func(m api.Mending) bool {
 			return !slices.Equal(m.Awaits, []string{other.Gateway.Name}) || m.Reason == ""
 		})
-		return len(d.Site.Mending) > 0 && !hasWrong && hasWarning(d, status.MendingWaits)
+		return len(d.Site.Mending) > 0 && !hasWrong && hasWarning(d, api.MendingWaits)
 	})
 	mended(t, g) // checks that no record was given up
 	before := time.Now()
@@ -307,7 +307,7 @@ func TestScrubMendsRecords(t *testing.T) {
 func awaitScrub(t *testing.T, g *Gateway, bytes int64) {
 	t.Helper()
 	from := int64(-1)
-	awaitState(t, g, "all records mended after a scrub", func(d *status.Document) bool {
+	awaitState(t, g, "all records mended after a scrub", func(d *api.Document) bool {
 		if from < 0 {
 			from = d.Site.Scrubbed
 		}
@@ -316,7 +316,7 @@ func awaitScrub(t *testing.T, g *Gateway, bytes int64) {
 }
 
 // otherReplica returns a gateway that has a replica of a partition that g leads.
-func otherReplica(d *status.Document, s *Site, g *Gateway) *Gateway {
+func otherReplica(d *api.Document, s *Site, g *Gateway) *Gateway {
 	for _, p := range Partitions(d) {
 		for _, other := range s.Others(g) {
 			if p.Leader == g.Gateway.Name && slices.Contains(p.Replicas, other.Gateway.Name) {

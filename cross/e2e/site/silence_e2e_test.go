@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -104,12 +104,12 @@ func TestFallingBehindOnASite(t *testing.T) {
 			if !shows(t, g, "Kafka ✓") {
 				t.Fatalf("%s takes the slow link for dead", g.Gateway.Name)
 			}
-			return shows(t, g, string(status.FallingBehind)) && shows(t, g, "bandwidth")
+			return shows(t, g, string(api.FallingBehind)) && shows(t, g, "bandwidth")
 		}, "the warning")
 	}
 	out, _ := s.Gateways[0].Run("status")
 	t.Log(out)
 	must(t, run("", "tc", "-n", s.Net.bridge.name, "qdisc", "del", "dev", s.UplinkHost.port, "root"))
-	await.True(t, func() bool { return !shows(t, s.Gateways[0], string(status.FallingBehind)) }, "the end of the warning")
+	await.True(t, func() bool { return !shows(t, s.Gateways[0], string(api.FallingBehind)) }, "the end of the warning")
 	checkCentre(t, s, f)
 }

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	status "cistern/agent/api"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/agent/api"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
@@ -120,7 +120,7 @@ func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
 	f, err := Examine(journals, insync, s.Ledger)
 	must(t, err)
 	var arrived []Record
-	must(t, central.NewReader(s.Centre.Address()).Each(await.Context(t), metadata.DefaultStream, func(r central.Record) {
+	must(t, fakekafka.NewReader(s.Centre.Address()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) {
 		arrived = append(arrived, Record{r.Key, r.Value})
 	}))
 	must(t, f.AddCentre(arrived, s.Ledger))
@@ -223,7 +223,7 @@ func (r *replicaState) load(ctx context.Context, s *Site) bool {
 			return false
 		}
 		for _, p := range Partitions(d) {
-			if p.Role == status.RoleLeader {
+			if p.Role == api.RoleLeader {
 				r.insync[metadata.PartitionID{Stream: metadata.DefaultStream, Partition: p.Partition}] = p.ISR
 			}
 			if slices.Contains(p.ISR, g.Gateway.Name) {
@@ -266,9 +266,9 @@ func dropped(t *testing.T, s *Site) int64 {
 func newRand(n uint64) *rand.Rand { return rand.New(rand.NewPCG(20261122, n)) }
 
 // allPartitions returns the partitions from the status of a running gateway.
-func allPartitions(t *testing.T, s *Site) []status.Partition {
+func allPartitions(t *testing.T, s *Site) []api.Partition {
 	t.Helper()
-	var all []status.Partition
+	var all []api.Partition
 	await.True(t, func() bool {
 		d, err := s.AnyStatus(t.Context())
 		if err == nil {
@@ -350,13 +350,13 @@ func startAll(t *testing.T, s *Site, gateways ...*Gateway) {
 
 // awaitPartitions waits until wanted returns true for all partitions in the status of a
 // running gateway.
-func awaitPartitions(t *testing.T, s *Site, wanted func(p *status.Partition) bool) (d *status.Document) {
+func awaitPartitions(t *testing.T, s *Site, wanted func(p *api.Partition) bool) (d *api.Document) {
 	t.Helper()
 	await.True(t, func() bool {
 		var err error
 		d, err = s.AnyStatus(t.Context())
 		return err == nil && len(Partitions(d)) > 0 &&
-			!slices.ContainsFunc(Partitions(d), func(p status.Partition) bool { return !wanted(&p) })
+			!slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return !wanted(&p) })
 	}, "all partitions in the expected state")
 	return d
 }

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/metadata"
 	"cistern/gossip/transport/sitekey"
@@ -228,7 +228,7 @@ func (s *Site) Others(except ...*Gateway) (others []*Gateway) {
 }
 
 // AnyStatus returns the status of the first gateway that answers.
-func (s *Site) AnyStatus(ctx context.Context) (*status.Document, error) {
+func (s *Site) AnyStatus(ctx context.Context) (*api.Document, error) {
 	var failed error
 	for _, g := range s.Gateways {
 		if !g.Running() || g.isUnreachable {
@@ -255,7 +255,7 @@ func (s *Site) Leader(ctx context.Context) (*Gateway, error) {
 }
 
 // Partitions returns the partitions of the stream.
-func Partitions(d *status.Document) []status.Partition {
+func Partitions(d *api.Document) []api.Partition {
 	for _, st := range d.Streams {
 		if st.Name == metadata.DefaultStream {
 			return st.Partitions
@@ -274,7 +274,7 @@ func (s *Site) Elections(ctx context.Context) (n int64, err error) {
 }
 
 // electionsIn returns the sum of all leader epochs.
-func electionsIn(d *status.Document) (n int64) {
+func electionsIn(d *api.Document) (n int64) {
 	for _, p := range Partitions(d) {
 		n += int64(p.LeaderEpoch)
 	}

@@ -16,9 +16,9 @@ import (
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/source"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/guarantees"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
@@ -64,7 +64,7 @@ func TestSourceFailsOverWithoutLoss(t *testing.T) {
 	await.Until(func() bool { // the broker may still be delivering
 		var err error
 		v, err = s.Ledger.Compare(func(visit func(string, []byte)) error {
-			return central.NewReader(s.Centre.Address()).Each(ctx, stream, func(r central.Record) { visit(r.Key, r.Value) })
+			return fakekafka.NewReader(s.Centre.Address()).Each(ctx, stream, func(r fakekafka.Record) { visit(r.Key, r.Value) })
 		})
 		must(t, err)
 		return v.Lost == 0
@@ -140,7 +140,7 @@ func awaitReader(t *testing.T, s *Site) *Gateway {
 	return reader
 }
 
-func isSubscribed(s *status.Source) bool {
+func isSubscribed(s *api.Source) bool {
 	return s.Connected && len(s.Subscriptions) > 0 && !slices.ContainsFunc(s.Subscriptions, func(f source.Subscription) bool { return !f.Granted })
 }
 

@@ -13,15 +13,15 @@ import (
 	"sync"
 	"testing"
 
-	update "cistern/agent/rollout/upgrade"
-	updatetest "cistern/agent/rollout/upgrade/upgradetest"
-	status "cistern/agent/api"
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade/upgradetest"
 )
 
 // packageSite is a site whose gateways run from packages. Each has a fake installer.
 type packageSite struct {
 	site    *Site
-	systems []update.System
+	systems []upgrade.System
 	keys    string // folder with the key for updates
 
 	mu        sync.Mutex
@@ -39,15 +39,15 @@ func startPackages(t *testing.T) *packageSite {
 	ps := &packageSite{keys: t.TempDir(), badTrials: map[string]int{}, site: &Site{toml: Stream(3, 2)}}
 	closeAtEnd(t, ps.site)
 	must(t, ps.site.prepare(programs))
-	must(t, update.WriteKeys(ps.keys))
+	must(t, upgrade.WriteKeys(ps.keys))
 	must(t, run("", programs.Cistern, "operator", "--operator-key", ps.operatorKey()))
 	ctx := t.Context()
 	for i, zone := range []string{"north", "south", "north"} {
 		g, err := ps.site.Add(3, fmt.Sprintf("zone = %q", zone))
 		must(t, err)
-		system := updatetest.Start(t, "1.0", ps.keys, func(version string) string { return ps.try(ctx, i, version) })
+		system := upgradetest.Start(t, "1.0", ps.keys, func(version string) string { return ps.try(ctx, i, version) })
 		ps.systems = append(ps.systems, system)
-		g.CommandPrefix = append(g.CommandPrefix, "env", update.RootEnv+"="+string(system))
+		g.CommandPrefix = append(g.CommandPrefix, "env", upgrade.RootEnv+"="+string(system))
 	}
 	for _, g := range ps.site.Gateways {
 		must(t, g.Start(ctx))
@@ -92,7 +92,7 @@ func (ps *packageSite) checkRestart(ctx context.Context, i int) (problems []stri
 		if k == i {
 			continue
 		}
-		if ps.systems[k].Last().Result == update.Trying {
+		if ps.systems[k].Last().Result == upgrade.Trying {
 			problems = append(problems, other.Gateway.Name+" is on trial")
 		}
 		d, err := other.quickStatus(ctx)
@@ -102,7 +102,7 @@ func (ps *packageSite) checkRestart(ctx context.Context, i int) (problems []stri
 		}
 		for _, m := range d.Site.Members {
 			// On a busy machine, a running gateway may be suspected to be down.
-			isRunning := m.State == status.MemberAlive || m.State == status.MemberSuspect && ps.site.byName(m.Name).Running()
+			isRunning := m.State == api.MemberAlive || m.State == api.MemberSuspect && ps.site.byName(m.Name).Running()
 			if !isRunning || m.Fenced {
 				problems = append(problems, fmt.Sprintf("status of %s: %s is %s, fenced %v", other.Gateway.Name, m.Name, m.State, m.Fenced))
 			}
@@ -130,7 +130,7 @@ func (ps *packageSite) update(t *testing.T, file string, flags ...string) (strin
 	t.Helper()
 	s := ps.site
 	line := append(s.DeviceHost.commandPrefix(), s.programs.Cistern, "update", file, "--gateway", s.Gateways[0].IP,
-		"--key-file", s.key(), "--operator-key", ps.operatorKey(), "--update-key", filepath.Join(ps.keys, update.PrivateFile))
+		"--key-file", s.key(), "--operator-key", ps.operatorKey(), "--update-key", filepath.Join(ps.keys, upgrade.PrivateFile))
 	line = append(line, flags...)
 	out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
 	t.Logf("%s", out)
@@ -162,7 +162,7 @@ func TestRolloutLosesNothing(t *testing.T) {
 	ps := startPackages(t)
 	s := ps.site
 	file := filepath.Join(t.TempDir(), "cistern_1.1_arm64.deb")
-	updatetest.WritePackage(t, file, "1.1", "arm64")
+	upgradetest.WritePackage(t, file, "1.1", "arm64")
 	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
 	awaitConfirmed(t, s, 300)
 
@@ -191,7 +191,7 @@ func TestRolloutLosesNothing(t *testing.T) {
 	checkRestarts(t, ps, "gateway-3 1.1", "gateway-1 1.1")
 	awaitNoneEvacuated(t, s)
 	for i, system := range ps.systems {
-		if now := system.Last(); now.Version != "1.1" || now.Result != update.Good {
+		if now := system.Last(); now.Version != "1.1" || now.Result != upgrade.Good {
 			t.Errorf("gateway-%d: got %+v, want version 1.1 and a good update", i+1, now)
 		}
 	}
@@ -219,8 +219,8 @@ func inThisOrder(text string, words []string) bool {
 func awaitNoneEvacuated(t *testing.T, s *Site) {
 	t.Helper()
 	for _, g := range s.Gateways {
-		awaitState(t, g, "no evacuated gateway", func(d *status.Document) bool {
-			return !slices.ContainsFunc(d.Site.Members, func(m status.Member) bool { return m.Evacuated })
+		awaitState(t, g, "no evacuated gateway", func(d *api.Document) bool {
+			return !slices.ContainsFunc(d.Site.Members, func(m api.Member) bool { return m.Evacuated })
 		})
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	status "cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 )
@@ -63,22 +63,22 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 	}
 	records := p.backlog(n, now)
 	life, celsius := float64(3+n%40), 48.5+float64(n%9)
-	b := status.Backlog{Records: records, Bytes: records * 212, OldestSeconds: float64(records) / 4.2}
-	alarms := status.Backlog{OldestSeconds: -1}
-	r := &status.Report{
-		Version: status.ReportVersion, Site: site, Gateway: fmt.Sprintf("gateway-%d", n%perSite+1), Software: "1.4.2",
+	b := api.Backlog{Records: records, Bytes: records * 212, OldestSeconds: float64(records) / 4.2}
+	alarms := api.Backlog{OldestSeconds: -1}
+	r := &api.Report{
+		Version: api.ReportVersion, Site: site, Gateway: fmt.Sprintf("gateway-%d", n%perSite+1), Software: "1.4.2",
 		Time: now, Clock: "synced", NextSeconds: 60, Started: p.started.Add(-76 * time.Hour),
-		Backlog: b, Streams: []status.ReportStream{{Name: "mqtt", Backlog: b}, {Name: "alarms", Backlog: alarms}},
-		Rates: status.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: drain.UplinkUp, Centre: "kafka", Devices: int64(37 + n%7),
-		Leads: 4, FreeBytes: 21 << 30, CardLifeUsed: &life, Celsius: &celsius, Warnings: []status.ActiveWarning{},
-		Forecast: status.Forecast{State: status.ForecastSteady, Seconds: int64(425+n%90) * 24 * 3600},
+		Backlog: b, Streams: []api.ReportStream{{Name: "mqtt", Backlog: b}, {Name: "alarms", Backlog: alarms}},
+		Rates: api.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: drain.UplinkUp, Centre: "kafka", Devices: int64(37 + n%7),
+		Leads: 4, FreeBytes: 21 << 30, CardLifeUsed: &life, Celsius: &celsius, Warnings: []api.ActiveWarning{},
+		Forecast: api.Forecast{State: api.ForecastSteady, Seconds: int64(425+n%90) * 24 * 3600},
 	}
-	warn := func(c status.Code, detail string) {
-		r.Warnings = append(r.Warnings, status.ActiveWarning{Warning: c.Warning(), Detail: detail, Since: now.Add(-47 * time.Minute)})
+	warn := func(c api.Code, detail string) {
+		r.Warnings = append(r.Warnings, api.ActiveWarning{Warning: c.Warning(), Detail: detail, Since: now.Add(-47 * time.Minute)})
 	}
 	if p.paused.Load() {
-		warn(status.DrainPaused, fmt.Sprintf("alarms/%d, mqtt/%d", n%perSite, n%perSite))
-		r.Rates.Drained, r.Forecast.State = 0, status.ForecastFilling
+		warn(api.DrainPaused, fmt.Sprintf("alarms/%d, mqtt/%d", n%perSite, n%perSite))
+		r.Rates.Drained, r.Forecast.State = 0, api.ForecastFilling
 	}
 	if n >= perSite {
 		r.Rates.Drained = r.Rates.Received
@@ -86,13 +86,13 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 	g := fleet.Gateway{Site: site, Name: r.Gateway, State: fleet.Alive, SeenSeconds: float64(n % 50), Report: r}
 	switch {
 	case n == 0:
-		warn(status.DevicesRefused, `valve-3 (user "valve-3", 10.0.0.217): wrong password, 12 times`)
-		r.Warnings[len(r.Warnings)-1].Subject = status.Subject{Device: "valve-3", User: "valve-3"}
+		warn(api.DevicesRefused, `valve-3 (user "valve-3", 10.0.0.217): wrong password, 12 times`)
+		r.Warnings[len(r.Warnings)-1].Subject = api.Subject{Device: "valve-3", User: "valve-3"}
 	case n%71 == 16:
 		g.State, g.SeenSeconds = fleet.Silent, 5200
 	case n%53 == 20:
-		warn(status.UplinkDown, "uplink.kafka: dial tcp 203.0.113.9:9093: i/o timeout")
-		r.Uplink, r.Rates.Drained, r.Forecast.State = drain.UplinkDown, 0, status.ForecastFilling
+		warn(api.UplinkDown, "uplink.kafka: dial tcp 203.0.113.9:9093: i/o timeout")
+		r.Uplink, r.Rates.Drained, r.Forecast.State = drain.UplinkDown, 0, api.ForecastFilling
 	}
 	return g
 }
@@ -113,29 +113,29 @@ func (p *plant) History(_ context.Context, site string) (h fleet.History, _ erro
 }
 
 // Status implements status.Gatherer.
-func (p *plant) Status() *status.Document {
+func (p *plant) Status() *api.Document {
 	now := time.Now()
 	names := []string{"gateway-1", "gateway-2", "gateway-3"}
 	r := p.gateway(0, now).Report
-	d := &status.Document{
-		Gateway: status.Gateway{Name: r.Gateway, Site: r.Site, Version: r.Software, Started: r.Started, UptimeSeconds: now.Sub(r.Started).Seconds(), Clock: r.Clock},
-		Health:  r.Warnings, Site: &status.Site{Name: r.Site, Formed: true},
+	d := &api.Document{
+		Gateway: api.Gateway{Name: r.Gateway, Site: r.Site, Version: r.Software, Started: r.Started, UptimeSeconds: now.Sub(r.Started).Seconds(), Clock: r.Clock},
+		Health:  r.Warnings, Site: &api.Site{Name: r.Site, Formed: true},
 		Uplink:  drain.Uplink{Kind: "kafka", State: r.Uplink, Since: now.Add(-9 * time.Hour), Brokers: []string{"kafka.example.com:9093"}},
-		Process: status.Process{PID: 612, RSSBytes: 58 << 20, AnonymousBytes: 37 << 20},
+		Process: api.Process{PID: 612, RSSBytes: 58 << 20, AnonymousBytes: 37 << 20},
 	}
 	d.Storage.UsedBytes, d.Storage.MaxBytes, d.Storage.FreeBytes = 1340<<20, 8<<30, r.FreeBytes
 	d.Storage.BacklogBytes, d.Storage.CapacityBytes, d.Storage.Forecast = 28*r.Backlog.Records, 8064<<20, r.Forecast
 	for _, s := range r.Streams {
-		stream := status.Stream{Name: s.Name, Backlog: s.Backlog}
+		stream := api.Stream{Name: s.Name, Backlog: s.Backlog}
 		for n := range 3 {
 			leader := names[n]
-			part := status.Partition{Partition: int32(n), Backlog: status.Backlog{OldestSeconds: -1}}
-			part.Leader, part.Drainer, part.Replicas, part.ISR, part.Role = leader, leader, names, names, status.RoleFollower
+			part := api.Partition{Partition: int32(n), Backlog: api.Backlog{OldestSeconds: -1}}
+			part.Leader, part.Drainer, part.Replicas, part.ISR, part.Role = leader, leader, names, names, api.RoleFollower
 			part.Cursor = -1
 			if n == 0 {
-				part.Role, part.Cursor, part.State = status.RoleLeader, 7, drain.StateDraining
+				part.Role, part.Cursor, part.State = api.RoleLeader, 7, drain.StateDraining
 				part.Backlog, part.RecordsPerSecond = s.Backlog, r.Rates.Drained
-				part.Followers = []status.Follower{{Name: names[1]}, {Name: names[2], Lag: 3}}
+				part.Followers = []api.Follower{{Name: names[1]}, {Name: names[2], Lag: 3}}
 				if part.Paused = p.paused.Load(); part.Paused {
 					part.State = drain.StatePaused
 				}
@@ -149,9 +149,9 @@ func (p *plant) Status() *status.Document {
 }
 
 // Devices implements status.Gatherer.
-func (p *plant) Devices(filter string) *status.DeviceList {
+func (p *plant) Devices(filter string) *api.DeviceList {
 	now := time.Now()
-	return status.ListDevices(func(yield func(mqtt.Device) bool) {
+	return api.ListDevices(func(yield func(mqtt.Device) bool) {
 		for n := range 121 {
 			name := fmt.Sprintf("press-%d", n+1)
 			d := mqtt.Device{Client: name, User: "press", Address: fmt.Sprintf("10.0.0.%d", n+11), Connected: n%17 != 3, Seen: now.Add(-time.Duration(n%9) * time.Second), Rate: float64(n%5) / 3}
@@ -166,12 +166,12 @@ func (p *plant) Devices(filter string) *status.DeviceList {
 }
 
 // Tail implements status.Gatherer.
-func (p *plant) Tail(ctx context.Context, q status.TailQuery, emit func(*status.TailRecord) error) error {
+func (p *plant) Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRecord) error) error {
 	for n := 0; ; n++ {
 		topic := fmt.Sprintf("bremen/line%d/press%d/temp", n%3+1, n%7+1)
 		value := fmt.Sprintf(`{"c":%.1f,"n":%d}`, 61+9*math.Sin(float64(n)/5), n)
 		if strings.HasPrefix(topic, strings.TrimRight(q.Filter, "#")) {
-			if err := emit(&status.TailRecord{Stream: "mqtt", Offset: int64(n), Time: time.Now(), Topic: topic, Key: topic, Value: &value}); err != nil {
+			if err := emit(&api.TailRecord{Stream: "mqtt", Offset: int64(n), Time: time.Now(), Topic: topic, Key: topic, Value: &value}); err != nil {
 				return err
 			}
 		}
@@ -184,7 +184,7 @@ func (p *plant) Tail(ctx context.Context, q status.TailQuery, emit func(*status.
 }
 
 // PauseDrain carries out status.PauseDrain.
-func (p *plant) PauseDrain(_ context.Context, o status.PauseOrder) (status.PauseAnswer, error) {
+func (p *plant) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseAnswer, error) {
 	p.paused.Store(o.On)
-	return status.PauseAnswer{Done: []string{"mqtt/0"}}, nil
+	return api.PauseAnswer{Done: []string{"mqtt/0"}}, nil
 }

@@ -7,9 +7,9 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	login "cistern/agent/admin/basicauth"
-	page "cistern/agent/admin/webui"
-	status "cistern/agent/api"
+	"cistern/agent/admin/basicauth"
+	"cistern/agent/admin/webui"
+	"cistern/agent/api"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/auth/users"
 	"cistern/cross/internal/rig/rigtest"
@@ -17,16 +17,16 @@ import (
 
 // TestLogin uses the page of a status address with HTTPS and a login.
 func TestLogin(t *testing.T) {
-	f := login.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
+	f := basicauth.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
 	f.CertFile, f.KeyFile = certstest.New(t, "authority").Issue("gateway-1")
 	hash, err := users.Hash("secret", false)
 	rigtest.Must(t, err)
 	rigtest.Must(t, users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
-	guard, err := login.Open(f)
+	guard, err := basicauth.Open(f)
 	rigtest.Must(t, err)
 	p := newPlant(3)
-	s := &status.Server{HTTP: "127.0.0.1:0", Gatherer: p, Page: page.Handler(p), Login: guard}
-	status.PauseDrain.Handle(s, p.PauseDrain)
+	s := &api.Server{HTTP: "127.0.0.1:0", Gatherer: p, Page: webui.Handler(p), Login: guard}
+	api.PauseDrain.Handle(s, p.PauseDrain)
 	rigtest.Must(t, s.Listen())
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)

@@ -13,8 +13,8 @@ import (
 	"os"
 	"os/signal"
 
-	page "cistern/agent/admin/webui"
-	status "cistern/agent/api"
+	"cistern/agent/admin/webui"
+	"cistern/agent/api"
 )
 
 func main() {
@@ -33,8 +33,8 @@ func main() {
 }
 
 // serve returns a server with the page of p. Its Run serves it.
-func serve(p *plant, address string) (*status.Server, error) {
-	s := &status.Server{HTTP: address, Gatherer: p, Page: page.Handler(p)}
-	status.PauseDrain.Handle(s, p.PauseDrain)
+func serve(p *plant, address string) (*api.Server, error) {
+	s := &api.Server{HTTP: address, Gatherer: p, Page: webui.Handler(p)}
+	api.PauseDrain.Handle(s, p.PauseDrain)
 	return s, s.Listen()
 }

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 )
 
 // Centre is a simple Kafka broker in place of the central cluster. It is a process that
@@ -56,12 +56,12 @@ func (c *Centre) Process() *Process { return c.process }
 
 // Count returns the number of records in the Kafka topic of a stream.
 func (c *Centre) Count(ctx context.Context, stream string) (int64, error) {
-	return central.NewReader(c.address).Count(ctx, stream)
+	return fakekafka.NewReader(c.address).Count(ctx, stream)
 }
 
 // Compare compares the records of a stream with the ledger.
 func (c *Centre) Compare(ctx context.Context, l *Ledger, stream string) (Result, error) {
 	return l.Compare(func(visit func(topic string, payload []byte)) error {
-		return central.NewReader(c.address).Each(ctx, stream, func(r central.Record) { visit(r.Key, r.Value) })
+		return fakekafka.NewReader(c.address).Each(ctx, stream, func(r fakekafka.Record) { visit(r.Key, r.Value) })
 	})
 }

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 
@@ -36,7 +36,7 @@ type Gateway struct {
 	binary  string
 	dir     string // configuration and socket
 	process *Process
-	client  *status.Client
+	client  *api.Client
 
 	mu       sync.Mutex
 	current  incarnation // from the last status
@@ -70,7 +70,7 @@ const CommandSite = "plant"
 // NewGatewayAt is NewGateway with a name and an address for devices.
 func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gateway, error) {
 	g := &Gateway{Name: name, Address: address, Data: data, binary: binary, dir: dir}
-	g.client = status.NewClient(g.socket())
+	g.client = api.NewClient(g.socket())
 	var err error
 	if g.Page, err = FreeAddress(); err != nil {
 		return nil, err
@@ -157,7 +157,7 @@ func (g *Gateway) Terminate() error {
 func (g *Gateway) Process() *Process { return g.process }
 
 // Status returns the gateway's status document.
-func (g *Gateway) Status(ctx context.Context) (*status.Document, error) {
+func (g *Gateway) Status(ctx context.Context) (*api.Document, error) {
 	d, err := g.client.Status(ctx)
 	if err == nil {
 		g.recordIncarnation(d)
@@ -173,8 +173,8 @@ func (g *Gateway) Run(args ...string) (string, error) {
 
 // AwaitDrained returns when the gateway has no backlog. progress, if not nil, is called
 // with each status until then.
-func (g *Gateway) AwaitDrained(ctx context.Context, progress func(*status.Document)) error {
-	var last *status.Document
+func (g *Gateway) AwaitDrained(ctx context.Context, progress func(*api.Document)) error {
+	var last *api.Document
 	for {
 		d, err := g.Status(ctx)
 		if err == nil {
@@ -197,7 +197,7 @@ func (g *Gateway) AwaitDrained(ctx context.Context, progress func(*status.Docume
 }
 
 // summary returns the parts of a status that help with a failed test.
-func summary(d *status.Document) string {
+func summary(d *api.Document) string {
 	if d == nil {
 		return "none"
 	}

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 )
 
 // StartMembers starts a site of n gateways, each with its own loopback address. It
@@ -155,14 +155,14 @@ func (s *Site) AwaitInSync(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	for _, g := range s.Gateways {
-		if err := g.AwaitStatus(ctx, func(d *status.Document) bool { return inSync(d) && g.isRegistered(d) }); err != nil {
+		if err := g.AwaitStatus(ctx, func(d *api.Document) bool { return inSync(d) && g.isRegistered(d) }); err != nil {
 			return fmt.Errorf("%s: the replicas are not in sync: %w", g.Name, err)
 		}
 	}
 	return nil
 }
 
-func inSync(d *status.Document) bool {
+func inSync(d *api.Document) bool {
 	if d.Site == nil || len(d.Streams) == 0 || len(d.MQTT.Listeners) == 0 {
 		return false
 	}
@@ -183,7 +183,7 @@ func (g *Gateway) beginIncarnation() {
 	g.previous = g.current
 }
 
-func (g *Gateway) recordIncarnation(d *status.Document) {
+func (g *Gateway) recordIncarnation(d *api.Document) {
 	if current, ok := incarnationOf(d); ok {
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -193,7 +193,7 @@ func (g *Gateway) recordIncarnation(d *status.Document) {
 
 // isRegistered reports whether the gateway is registered with its site in its current
 // incarnation. Right after its start a gateway shows the incarnation stored on its flash.
-func (g *Gateway) isRegistered(d *status.Document) bool {
+func (g *Gateway) isRegistered(d *api.Document) bool {
 	current, ok := incarnationOf(d)
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -201,7 +201,7 @@ func (g *Gateway) isRegistered(d *status.Document) bool {
 }
 
 // incarnationOf returns false if the gateway is not registered.
-func incarnationOf(d *status.Document) (incarnation, bool) {
+func incarnationOf(d *api.Document) (incarnation, bool) {
 	if d.Site == nil {
 		return incarnation{}, false
 	}
@@ -214,8 +214,8 @@ func incarnationOf(d *status.Document) (incarnation, bool) {
 
 // AwaitStatus returns when wanted returns true for the gateway's status, or when the
 // gateway is not running.
-func (g *Gateway) AwaitStatus(ctx context.Context, wanted func(*status.Document) bool) error {
-	var last *status.Document
+func (g *Gateway) AwaitStatus(ctx context.Context, wanted func(*api.Document) bool) error {
+	var last *api.Document
 	for g.Running() {
 		if d, err := g.Status(ctx); err == nil {
 			last = d

@@ -3,19 +3,19 @@ package rig
 import (
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 )
 
 // After a restart, a gateway's status first shows its previous incarnation.
 func TestPreviousIncarnationIsNotRegistered(t *testing.T) {
-	registered := func(id metadata.NodeID, incarnation uint64) *status.Document {
-		return &status.Document{Site: &status.Site{Quorum: quorum.Status{HasQuorum: true},
-			Members: []status.Member{{Self: true, ID: id, Incarnation: incarnation}}}}
+	registered := func(id metadata.NodeID, incarnation uint64) *api.Document {
+		return &api.Document{Site: &api.Site{Quorum: quorum.Status{HasQuorum: true},
+			Members: []api.Member{{Self: true, ID: id, Incarnation: incarnation}}}}
 	}
 	g := &Gateway{}
-	if g.isRegistered(&status.Document{}) || g.isRegistered(&status.Document{Site: &status.Site{}}) || g.isRegistered(registered(0, 0)) {
+	if g.isRegistered(&api.Document{}) || g.isRegistered(&api.Document{Site: &api.Site{}}) || g.isRegistered(registered(0, 0)) {
 		t.Error("registered without an ID, want not registered")
 	}
 	for incarnation := uint64(1); incarnation < 4; incarnation++ {

@@ -6,15 +6,15 @@ import (
 	"fmt"
 	"time"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/segstore/forward"
 )
 
 // View is the state of a site, combined from the status of its running gateways.
 type View struct {
-	Partitions []status.Partition // of all streams, from the leader; without a leader, from the newest replica
-	Names      []string           // of the partitions, like "mqtt/0"
-	Parked     status.Parked
+	Partitions []api.Partition // of all streams, from the leader; without a leader, from the newest replica
+	Names      []string        // of the partitions, like "mqtt/0"
+	Parked     api.Parked
 	Parking    forward.Counts // counts of parked batches, summed over the running gateways
 	Quorum     string         // name of the quorum's leader
 	Running    int            // gateways that answered
@@ -22,7 +22,7 @@ type View struct {
 
 // View requests the status of every running gateway.
 func (s *Site) View(ctx context.Context) (*View, error) {
-	v := &View{Parked: status.Parked{OldestSeconds: -1}}
+	v := &View{Parked: api.Parked{OldestSeconds: -1}}
 	var failed error
 	for _, g := range s.Gateways {
 		if !g.Running() {
@@ -41,7 +41,7 @@ func (s *Site) View(ctx context.Context) (*View, error) {
 	return v, nil
 }
 
-func (v *View) add(d *status.Document) {
+func (v *View) add(d *api.Document) {
 	v.Running++
 	v.Parked.Add(d.ParkedTotal())
 	if d.Site != nil {
@@ -66,12 +66,12 @@ func (v *View) add(d *status.Document) {
 
 // isNewer reports whether a has the higher epoch; if equal, whether a is the leader;
 // otherwise, whether a has the higher high watermark.
-func isNewer(a, b *status.Partition) bool {
+func isNewer(a, b *api.Partition) bool {
 	if a.LeaderEpoch != b.LeaderEpoch {
 		return a.LeaderEpoch > b.LeaderEpoch
 	}
-	if a.Role != b.Role && (a.Role == status.RoleLeader || b.Role == status.RoleLeader) {
-		return a.Role == status.RoleLeader
+	if a.Role != b.Role && (a.Role == api.RoleLeader || b.Role == api.RoleLeader) {
+		return a.Role == api.RoleLeader
 	}
 	return a.HighWatermark > b.HighWatermark
 }
@@ -99,7 +99,7 @@ func (v *View) Leaders() []string {
 func (v *View) Drained() bool {
 	for i := range v.Partitions {
 		p := &v.Partitions[i]
-		if p.Role != status.RoleLeader {
+		if p.Role != api.RoleLeader {
 			return false // the leader has not answered
 		}
 		if p.EndOffset != p.HighWatermark {

@@ -4,17 +4,17 @@ import (
 	"slices"
 	"testing"
 
-	status "cistern/agent/api"
+	"cistern/agent/api"
 	"cistern/bridge/drain"
 )
 
 // statusOf returns the status of a gateway with one stream.
-func statusOf(name string, parked int64, partitions ...status.Partition) *status.Document {
-	d := &status.Document{Site: &status.Site{}, Streams: []status.Stream{{Name: "mqtt", Parked: &status.Parked{Records: parked}}}}
+func statusOf(name string, parked int64, partitions ...api.Partition) *api.Document {
+	d := &api.Document{Site: &api.Site{}, Streams: []api.Stream{{Name: "mqtt", Parked: &api.Parked{Records: parked}}}}
 	for i, p := range partitions {
 		p.Partition = int32(i)
 		p.Backlog.Records = p.HighWatermark
-		if p.Role == status.RoleLeader {
+		if p.Role == api.RoleLeader {
 			p.Leader, p.Backlog.Records = name, p.HighWatermark-p.Cursor
 		}
 		d.Streams[0].Partitions = append(d.Streams[0].Partitions, p)
@@ -22,8 +22,8 @@ func statusOf(name string, parked int64, partitions ...status.Partition) *status
 	return d
 }
 
-func partition(role, leader string, epoch int32, hw, drained int64) status.Partition {
-	p := status.Partition{HighWatermark: hw, EndOffset: hw, PartitionStatus: drain.PartitionStatus{Cursor: drained}}
+func partition(role, leader string, epoch int32, hw, drained int64) api.Partition {
+	p := api.Partition{HighWatermark: hw, EndOffset: hw, PartitionStatus: drain.PartitionStatus{Cursor: drained}}
 	p.Role, p.Leader, p.LeaderEpoch = role, leader, epoch
 	return p
 }
@@ -32,8 +32,8 @@ func partition(role, leader string, epoch int32, hw, drained int64) status.Parti
 // without a leader is taken from the replica with the highest high watermark.
 func TestViewPrefersLeader(t *testing.T) {
 	v := &View{}
-	v.add(statusOf("a", 2, partition(status.RoleLeader, "", 1, 90, 90), partition(status.RoleFollower, "b", 3, 50, -1), partition(status.RoleFollower, "", 4, 7, -1)))
-	v.add(statusOf("b", 3, partition(status.RoleLeader, "", 2, 100, 40), partition(status.RoleLeader, "", 3, 50, 50), partition(status.RoleFollower, "", 4, 9, -1)))
+	v.add(statusOf("a", 2, partition(api.RoleLeader, "", 1, 90, 90), partition(api.RoleFollower, "b", 3, 50, -1), partition(api.RoleFollower, "", 4, 7, -1)))
+	v.add(statusOf("b", 3, partition(api.RoleLeader, "", 2, 100, 40), partition(api.RoleLeader, "", 3, 50, 50), partition(api.RoleFollower, "", 4, 9, -1)))
 	for i, want := range []int64{60, 0, 9} {
 		if got := v.Partitions[i].Backlog.Records; got != want {
 			t.Errorf("partition %d: backlog %d, want %d", i, got, want)
@@ -53,7 +53,7 @@ func TestDrained(t *testing.T) {
 		parked, drained, end int64
 		want                 bool
 	}{{0, 9, 9, true}, {1, 9, 9, false}, {0, 8, 9, false}, {0, 9, 10, false}} {
-		p := partition(status.RoleLeader, "", 1, 9, c.drained)
+		p := partition(api.RoleLeader, "", 1, 9, c.drained)
 		p.EndOffset = c.end
 		v := &View{}
 		v.add(statusOf("a", c.parked, p))

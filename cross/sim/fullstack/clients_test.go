@@ -18,8 +18,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// record is a message of a client. Its value is its index in the ledger.
-type record struct {
+// published is a message of a client. Its value is its index in the ledger.
+type published struct {
 	source
 	span
 	isConfirmed bool // with acks=all
@@ -46,7 +46,7 @@ type put struct {
 // ledger has all that clients have sent.
 type ledger struct {
 	mu      sync.Mutex
-	records []record
+	records []published
 	values  map[string][]put // of the table, by key, oldest first
 }
 
@@ -54,7 +54,7 @@ type ledger struct {
 func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.records = append(l.records, record{source: source{origin, p}, span: span{from: time.Now()}})
+	l.records = append(l.records, published{source: source{origin, p}, span: span{from: time.Now()}})
 	n := len(l.records) - 1
 	return &batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte(strconv.Itoa(n))}, n
 }

@@ -22,7 +22,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/session"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/cross/internal/guarantees"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -193,13 +193,13 @@ func (s *site) sendCommand(topic string, to *subscriber, expiry int) *sent {
 	}
 	if expiry > 0 {
 		m.expires = time.Now().Add(time.Duration(expiry) * time.Second)
-		addHeader(message.HeaderExpiry, strconv.Itoa(expiry))
+		addHeader(record.HeaderExpiry, strconv.Itoa(expiry))
 	}
 	if to != nil && (to.filter != topic || s.pick(2) == 0) {
-		addHeader(message.HeaderDevice, to.id)
+		addHeader(record.HeaderDevice, to.id)
 	}
 	r.Value = c.add(m)
-	addHeader(message.HeaderReceipt, string(r.Value))
+	addHeader(record.HeaderReceipt, string(r.Value))
 	s.centre.produce(r)
 	return m
 }

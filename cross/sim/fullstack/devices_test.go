@@ -10,7 +10,7 @@ import (
 
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
-	message "cistern/bridge/record"
+	"cistern/bridge/record"
 	"cistern/cross/internal/guarantees"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -236,7 +236,7 @@ func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn conn
 	}
 	x := sighting{n: indexOf(p.Payload), at: time.Now(), connection: conn, isDup: p.Dup, isAcked: acks}
 	for name, value := range p.Properties.Users() {
-		if string(name) == message.HeaderCommand {
+		if string(name) == record.HeaderCommand {
 			x.id = string(value)
 		}
 	}

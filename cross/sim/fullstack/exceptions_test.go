@@ -158,7 +158,7 @@ func (l *lie) mayHaveLost(during span) bool {
 func (p *process) noteUnproven(u drain.Unproven) {
 	p.log.Info("drain: unproven", "range", u)
 	p.s.running.Go(func() {
-		mark := func(r *record) { r.doubts = append(r.doubts, u.Doubt) }
+		mark := func(r *published) { r.doubts = append(r.doubts, u.Doubt) }
 		for !p.markRecords(metadata.PartitionID{Stream: u.Stream, Partition: u.Partition}, u.First, u.Last+1, mark) {
 			time.Sleep(faultStep)
 		}
@@ -170,7 +170,7 @@ func (p *process) markParked() {
 	for _, id := range p.s.partitions() {
 		id.Stream = metadata.ParkedPrefix + id.Stream
 		if log := p.store.Log(id); log != nil {
-			p.markRecords(id, log.Released(), log.EndOffset(), func(r *record) { r.wasParkedAtLie = true })
+			p.markRecords(id, log.Released(), log.EndOffset(), func(r *published) { r.wasParkedAtLie = true })
 		}
 	}
 }
@@ -180,13 +180,13 @@ func (p *process) markOrphans() {
 	for _, log := range p.store.Logs() {
 		if id := log.Partition(); metadata.IsForeign(id.Stream) && !p.markedOrphans[id] {
 			p.s.count("orphaned logs")
-			p.markedOrphans[id] = p.markRecords(id, 0, log.EndOffset(), func(r *record) { r.isOrphaned = true })
+			p.markedOrphans[id] = p.markRecords(id, 0, log.EndOffset(), func(r *published) { r.isOrphaned = true })
 		}
 	}
 }
 
 // markRecords calls mark for the records of the run's stream in a range of a log. It returns false if the disk fails now.
-func (p *process) markRecords(id metadata.PartitionID, from, to int64, mark func(*record)) bool {
+func (p *process) markRecords(id metadata.PartitionID, from, to int64, mark func(*published)) bool {
 	log := p.store.Log(id)
 	if log == nil || metadata.Origin(id.Stream) != p.s.stream.Name {
 		return true

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	centre "cistern/agent/uplink"
+	"cistern/agent/uplink"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
@@ -76,8 +76,8 @@ type process struct {
 	forward    *forward.Forwarder
 	ingest     *ingest.Accumulator
 	table      *table.Table
-	cursors    *centre.Cursors
-	orphans    *centre.Orphans
+	cursors    *uplink.Cursors
+	orphans    *uplink.Orphans
 	drain      *drain.Drainer
 	logs       *sitelog.Logs // nil without commands, like the next three
 	sessions   *table.Table
@@ -193,24 +193,24 @@ func (p *process) batchBytes() int {
 func (p *process) openDrain() *kafkasink.Sink {
 	sink, err := kafkasink.New(kafkasink.Config{Client: p.centreLogin(), Site: "site", Logger: p.log})
 	p.must(err)
-	cursors := centre.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, IsAlone: p.s.isStandalone, Logger: p.log,
+	cursors := uplink.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, IsAlone: p.s.isStandalone, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
 		Add:      func(log drain.Log, tenure drain.Tenure) error { return p.drain.Add(log, tenure) },
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
-	p.cursors = centre.NewCursors(cursors)
+	p.cursors = uplink.NewCursors(cursors)
 	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
 		OnUnproven:  p.noteUnproven,
 		AwaitsOlder: func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
 		OnCursor:    func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
 	for _, log := range p.store.Logs() {
 		if c, _ := p.store.Stream(log.Partition().Stream); c.Drains() {
-			p.must(centre.RestoreReleased(p.store, log))
+			p.must(uplink.RestoreReleased(p.store, log))
 		}
 	}
 	if p.s.isStandalone {
 		p.must(p.store.SetWithoutReplicas())
 	}
-	p.orphans = centre.NewOrphans(centre.OrphansConfig{CursorsConfig: cursors, Cursors: p.cursors, Drain: p.drain, DrainOf: p.drainOf})
+	p.orphans = uplink.NewOrphans(uplink.OrphansConfig{CursorsConfig: cursors, Cursors: p.cursors, Drain: p.drain, DrainOf: p.drainOf})
 	p.must(p.orphans.Update(p.ctx))
 	return sink
 }
@@ -257,7 +257,7 @@ func (p *process) follow(ctx context.Context) error {
 		p.markOrphans()
 		p.cursors.UpdateReleased(before, image)
 		if image != before {
-			_ = centre.SaveCursors(p.store, p.g.name, saved, image) // after an error the values go with a later commit
+			_ = uplink.SaveCursors(p.store, p.g.name, saved, image) // after an error the values go with a later commit
 			saved = image
 		}
 		before = image

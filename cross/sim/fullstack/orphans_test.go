@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	standalone        = "standalone " // begins the origin of records from before the site
+	standaloneOrigin  = "standalone " // begins the origin of records from before the site
 	backlogReplicated = "backlogs from before the site that were replicated before the faults"
 )
 
@@ -36,7 +36,7 @@ func (g *gateway) bringBacklog() {
 	records := ingest.New(ingest.Config{Store: store, Logger: s.log})
 	for range 1 + s.pick(20) {
 		id := s.anyPartition()
-		r, n := s.ledger.add(standalone+g.name, id)
+		r, n := s.ledger.add(standaloneOrigin+g.name, id)
 		err = cmp.Or(err, ingesttest.Append(s.t.Context(), records, id, *r))
 		s.ledger.records[n].isConfirmed, s.ledger.records[n].to = true, time.Now()
 	}
@@ -98,7 +98,7 @@ func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 	for _, r := range arrived {
 		n := indexOf(r.Value)
 		switch from := &s.ledger.records[n]; {
-		case !strings.HasPrefix(from.origin, standalone):
+		case !strings.HasPrefix(from.origin, standaloneOrigin):
 			hasNewer[r.Partition] = true
 		case hasNewer[r.Partition] && !(from.lostUpstream && s.accept(guarantees.ResentOrder)):
 			s.t.Errorf("record %d from before the site is in partition %d at offset %d, behind newer ones", n, r.Partition, r.Offset)

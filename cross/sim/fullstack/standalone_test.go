@@ -3,7 +3,7 @@ package fullstack
 import (
 	"slices"
 
-	solo "cistern/gossip/controller/standalone"
+	"cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
 )
 
@@ -13,7 +13,7 @@ func (p *process) openStandalone() {
 	for _, c := range s.streams() {
 		p.must(p.store.PutStream(c))
 	}
-	image := solo.New(solo.Config{Site: s.stream.Name, Name: p.g.name,
+	image := standalone.New(standalone.Config{Site: s.stream.Name, Name: p.g.name,
 		Streams: slices.DeleteFunc(p.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsOfGateway(c.Name) }),
 		Epoch:   func(id metadata.PartitionID) int32 { return p.store.Log(id).Epoch() },
 	}).Image()
@@ -21,6 +21,6 @@ func (p *process) openStandalone() {
 	s.quorum.mu.Lock()
 	s.quorum.image = image
 	s.quorum.mu.Unlock()
-	p.must(p.replicas.Registered(solo.Node, solo.Incarnation))
+	p.must(p.replicas.Registered(standalone.Node, standalone.Incarnation))
 	p.must(p.replicas.Apply(image))
 }

@@ -7,11 +7,11 @@ import (
 	"strings"
 	"testing/synctest"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/fleet"
 	agentsite "cistern/agent/site"
-	status "cistern/agent/api"
-	centre "cistern/agent/uplink"
+	"cistern/agent/uplink"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -29,7 +29,7 @@ func (s *site) checkSummary() {
 		return
 	}
 	own := observer.document()
-	var others []*status.Document
+	var others []*api.Document
 	counted := own.Durability()
 	for _, g := range s.gateways {
 		if p := observer.reach(g); p != nil && p != observer {
@@ -148,33 +148,33 @@ func (s *site) wasLiedAbout(during span) bool {
 }
 
 // document returns the part of the gateway's status from which the summary counts copies. Gossip knows the truth at once.
-func (p *process) document() *status.Document {
-	d, image := &status.Document{Gateway: status.Gateway{Name: p.g.name}}, p.latestImage()
+func (p *process) document() *api.Document {
+	d, image := &api.Document{Gateway: api.Gateway{Name: p.g.name}}, p.latestImage()
 	parked := p.forward.Status().Partitions
-	outbox := centre.New(centre.Config{File: &config.Config{}, Store: p.store, Site: describedSite{image: image}, Replicas: p.replicas, Logger: p.log})
+	outbox := uplink.New(uplink.Config{File: &config.Config{}, Store: p.store, Site: describedSite{image: image}, Replicas: p.replicas, Logger: p.log})
 	outbox.Describe(d)
 	d.Uplink.State = drain.UplinkUp
-	d.Site = &status.Site{Formed: true}
+	d.Site = &api.Site{Formed: true}
 	d.Site.Quorum.HasQuorum = p.hasQuorum()
 	for _, g := range p.s.gateways {
 		m, _ := image.Member(g.name)
-		member := status.Member{Name: g.name, ID: m.ID, Self: g == p.g, State: status.MemberAlive}
+		member := api.Member{Name: g.name, ID: m.ID, Self: g == p.g, State: api.MemberAlive}
 		if p.reach(g) == nil {
-			member.State = status.MemberDead
+			member.State = api.MemberDead
 		}
 		d.Site.Members, d.Site.Quorum.Voters = append(d.Site.Members, member), append(d.Site.Quorum.Voters, g.name)
 	}
 	partitions := agentsite.Partitions{Gateway: p.g.name, Store: p.store, Replicas: p.replicas, Expect: len(p.s.gateways), HasUplink: true}
 	partitions.Describe(d, image, parked)
-	var health status.Health
-	new(status.Warner).Warn(&health, d)
+	var health api.Health
+	new(api.Warner).Warn(&health, d)
 	d.Health = health.Active()
 	return d
 }
 
 // describedSite has the methods of centre.Site that Outbox.Describe calls.
 type describedSite struct {
-	centre.Site
+	uplink.Site
 	image *metadata.Image
 }
 

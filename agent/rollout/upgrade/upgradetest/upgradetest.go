@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	update "cistern/agent/rollout/upgrade"
+	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/retry"
@@ -41,15 +41,15 @@ func controlFile(version, architecture string) string {
 
 // Start returns a system with a version for arm64, which trusts the public key in the folder keys. Its installer runs until the test
 // ends. For each update it calls trial, which returns the reason for a rollback, or "". Without dpkg the test is skipped.
-func Start(t testing.TB, version, keys string, trial func(version string) (why string)) update.System {
+func Start(t testing.TB, version, keys string, trial func(version string) (why string)) upgrade.System {
 	t.Helper()
 	if _, err := exec.LookPath("dpkg-query"); err != nil {
 		t.Skip(err)
 	}
 	s := &system{t, t.TempDir()}
-	public, err := os.ReadFile(filepath.Join(keys, update.PublicFile))
+	public, err := os.ReadFile(filepath.Join(keys, upgrade.PublicFile))
 	await.NoError(t, err)
-	s.write("etc/cistern/"+update.PublicFile, string(public))
+	s.write("etc/cistern/"+upgrade.PublicFile, string(public))
 	await.NoError(t, os.MkdirAll(filepath.Join(s.root, "run/cistern"), 0o700))
 	s.install(version)
 	var running sync.WaitGroup
@@ -61,7 +61,7 @@ func Start(t testing.TB, version, keys string, trial func(version string) (why s
 		}
 	})
 	t.Cleanup(running.Wait)
-	return update.System(s.root)
+	return upgrade.System(s.root)
 }
 
 type system struct {
@@ -71,7 +71,7 @@ type system struct {
 
 // try installs the received package on trial, and returns the version that stays.
 func (s *system) try(former string, trial func(string) string) string {
-	p, err := update.ReadPackage(filepath.Join(s.root, "run/cistern/update.deb"))
+	p, err := upgrade.ReadPackage(filepath.Join(s.root, "run/cistern/update.deb"))
 	if err != nil {
 		s.t.Error(err)
 	}
@@ -79,14 +79,14 @@ func (s *system) try(former string, trial func(string) string) string {
 	record := func(result, why string) {
 		s.write("var/lib/cistern-update/last", fmt.Sprintf("%s\n%s\n%s\n%s\n", id, p.Version, result, why))
 	}
-	record(update.Trying, "")
+	record(upgrade.Trying, "")
 	s.install(p.Version)
 	if why := trial(p.Version); why != "" {
 		s.install(former)
-		record(update.RolledBack, why)
+		record(upgrade.RolledBack, why)
 		return former
 	}
-	record(update.Good, "")
+	record(upgrade.Good, "")
 	return p.Version
 }
 

@@ -17,7 +17,7 @@ import (
 
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/auth/users"
-	kafka "cistern/cross/internal/apachekafka"
+	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
@@ -92,9 +92,9 @@ heartbeats.topic.replication.factor=1
 // Connect's file sink and MirrorMaker 2 read each record while gateways are killed, and continue where they ended. Their
 // configurations are those in docs/kafka.md.
 func TestConnectLosesNothing(t *testing.T) {
-	libs, err := kafka.FetchLibs(t.Context(), "../../../../build/kafka", t.Logf)
+	libs, err := apachekafka.FetchLibs(t.Context(), "../../../../build/kafka", t.Logf)
 	rigtest.Must(t, err)
-	centre, err := kafka.NewBroker(t.Context(), libs, kafka.Options{Dir: t.TempDir()})
+	centre, err := apachekafka.NewBroker(t.Context(), libs, apachekafka.Options{Dir: t.TempDir()})
 	rigtest.Must(t, err)
 	t.Cleanup(centre.Kill)
 	rigtest.Must(t, centre.Start(t.Context()))

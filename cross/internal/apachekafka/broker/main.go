@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	kafka "cistern/cross/internal/apachekafka"
+	"cistern/cross/internal/apachekafka"
 )
 
 func main() {
@@ -23,13 +23,13 @@ func main() {
 	listen := flag.String("listen", "127.0.0.1:9092", "host:port on loopback; port 0 means a free one")
 	fresh := flag.Bool("fresh", false, "use a new data folder, and remove it at the end")
 	fetch := flag.Bool("fetch", false, "only download the jars")
-	version := flag.String("version", kafka.Version, "version of Apache Kafka")
+	version := flag.String("version", apachekafka.Version, "version of Apache Kafka")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	var err error
 	if *fetch {
-		_, err = kafka.FetchVersion(ctx, *dir, *version, logf)
+		_, err = apachekafka.FetchVersion(ctx, *dir, *version, logf)
 	} else {
 		err = run(ctx, *dir, *version, *listen, *fresh, flag.Args())
 	}
@@ -46,13 +46,13 @@ func main() {
 func logf(format string, args ...any) { fmt.Fprintf(os.Stderr, "kafka: "+format+"\n", args...) }
 
 func run(ctx context.Context, dir, version, listen string, fresh bool, command []string) error {
-	libs, err := kafka.FetchVersion(ctx, dir, version, logf)
+	libs, err := apachekafka.FetchVersion(ctx, dir, version, logf)
 	if err != nil {
 		return err
 	}
-	o := kafka.Options{Dir: dir, Listen: listen}
+	o := apachekafka.Options{Dir: dir, Listen: listen}
 	if fresh {
-		o.Properties = kafka.LongSessions
+		o.Properties = apachekafka.LongSessions
 		if o.Dir, err = os.MkdirTemp(dir, "data-"); err != nil {
 			return err
 		}
@@ -64,7 +64,7 @@ func run(ctx context.Context, dir, version, listen string, fresh bool, command [
 	}
 	defer inUse.Close()
 	begin := time.Now()
-	b, err := kafka.NewBroker(ctx, libs, o)
+	b, err := apachekafka.NewBroker(ctx, libs, o)
 	if err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func lock(dir string) (*os.File, error) {
 }
 
 // wait returns on Ctrl-C, or when the broker ends by itself.
-func wait(ctx context.Context, b *kafka.Broker) error {
+func wait(ctx context.Context, b *apachekafka.Broker) error {
 	select {
 	case <-ctx.Done():
 		logf("stopping")
@@ -116,7 +116,7 @@ type commandEnded int
 func (c commandEnded) Error() string { return fmt.Sprintf("exit status %d", int(c)) }
 
 // runCommand runs a command with the broker's address in CENTRAL.
-func runCommand(ctx context.Context, b *kafka.Broker, command []string) error {
+func runCommand(ctx context.Context, b *apachekafka.Broker, command []string) error {
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	cmd.Env = append(os.Environ(), "CENTRAL="+b.Addr())

@@ -10,11 +10,11 @@ import (
 	"os/signal"
 	"syscall"
 
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 )
 
 func main() {
-	var o central.Options
+	var o fakekafka.Options
 	flag.StringVar(&o.Listen, "listen", "127.0.0.1:0", "host:port to listen on, on loopback")
 	flag.StringVar(&o.Advertise, "advertise", "", "host:port in the metadata for clients (default: that of -listen)")
 	flag.StringVar(&o.Dir, "data", "", "data folder (default: in memory)")
@@ -24,7 +24,7 @@ func main() {
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := central.Serve(ctx, o, func(address string) { fmt.Println(address) }); err != nil {
+	if err := fakekafka.Serve(ctx, o, func(address string) { fmt.Println(address) }); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

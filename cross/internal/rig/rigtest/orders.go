@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/bridge/downlink"
-	central "cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -28,11 +28,11 @@ const (
 // Desk sends orders at a Kafka centre, and reads their receipts. The payload of an order is also its id.
 type Desk struct {
 	t      *testing.T
-	centre *central.Reader
+	centre *fakekafka.Reader
 }
 
 // NewDesk returns a Desk for the broker at an address. It makes a connection for each step, so the broker may restart.
-func NewDesk(t *testing.T, address string) *Desk { return &Desk{t, central.NewReader(address)} }
+func NewDesk(t *testing.T, address string) *Desk { return &Desk{t, fakekafka.NewReader(address)} }
 
 // Order returns an order for the Press. Each header is name=value.
 func Order(id string, headers ...string) *kgo.Record {
@@ -58,7 +58,7 @@ func (d *Desk) Expect(id string, want downlink.State) {
 	d.t.Helper()
 	await.True(d.t, func() bool {
 		var got []downlink.State
-		_ = d.centre.Each(await.Context(d.t), metadata.ReceiptsStream+"."+rig.CommandSite, func(record central.Record) { // the topic may not exist yet
+		_ = d.centre.Each(await.Context(d.t), metadata.ReceiptsStream+"."+rig.CommandSite, func(record fakekafka.Record) { // the topic may not exist yet
 			var r downlink.Receipt
 			Must(d.t, json.Unmarshal(record.Value, &r))
 			if r.ID == id {
