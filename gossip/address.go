@@ -9,10 +9,10 @@ import (
 	"strings"
 )
 
-// DefaultPort is the gossip port where an address names none.
+// DefaultPort is the gossip port used when an address does not specify one.
 const DefaultPort = 7946
 
-// splitAddr splits host, host:port, :port or [v6]:port. port is the default.
+// splitAddr splits host, host:port, :port or [v6]:port. If s has no port, it returns the given one.
 func splitAddr(s string, port uint16) (host string, _ uint16, err error) {
 	if ip, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
 		return ip.String(), port, nil
@@ -26,7 +26,7 @@ func splitAddr(s string, port uint16) (host string, _ uint16, err error) {
 	}
 	n, err := strconv.ParseUint(digits, 10, 16)
 	if err != nil {
-		return "", 0, fmt.Errorf("address %s: port is %q", s, digits)
+		return "", 0, fmt.Errorf("address %s: invalid port %q", s, digits)
 	}
 	return host, uint16(n), nil
 }
@@ -44,8 +44,8 @@ func bindAddr(s string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(ip.Unmap(), port), nil
 }
 
-// advertised returns the address at which others reach a listener on s. This is the
-// address itself, or this machine's if s is 0.0.0.0 or ::.
+// advertised returns the address at which other gateways can reach a listener bound to s. That is s itself,
+// or one of this host's addresses if s is 0.0.0.0 or ::.
 func advertised(s string) (netip.Addr, error) {
 	bind, err := bindAddr(s)
 	if err != nil || !bind.Addr().IsUnspecified() {
@@ -55,13 +55,13 @@ func advertised(s string) (netip.Addr, error) {
 	return c.Addr, err
 }
 
-// IsLocal reports whether this machine has an address.
+// IsLocal reports whether addr is assigned to one of this host's interfaces.
 func IsLocal(addr netip.Addr) bool {
 	addrs, _ := net.InterfaceAddrs()
 	return hasAddr(addrs, addr)
 }
 
-// hasAddr reports whether addr is one of the addresses of an interface.
+// hasAddr reports whether addr is among the interface addresses addrs.
 func hasAddr(addrs []net.Addr, addr netip.Addr) bool {
 	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok {

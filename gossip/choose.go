@@ -11,43 +11,46 @@ import (
 	"strings"
 )
 
-// Choice is the address of this machine at which other gateways reach it.
+// Choice is the local address at which other gateways can reach this host.
 type Choice struct {
 	Addr        netip.Addr
 	Interface   string
-	LeadsToPeer bool     // a peer is in its network, or behind one of its routes
+	LeadsToPeer bool     // a peer is on its subnet or reachable through one of its routes
 	Others      []string // the addresses that were not chosen, such as "172.17.0.1 (docker0)"
 }
 
 func (c Choice) String() string { return fmt.Sprintf("%s (%s)", c.Addr, c.Interface) }
 
-// linkKind is the kind of a network interface. The higher kind is preferred.
+// linkKind classifies a network interface. Higher values are preferred.
 type linkKind int
 
 const (
-	linkContainers linkKind = iota // the network of this machine's containers: never chosen by its kind
-	linkBridge                     // without a port that leads out of the machine
-	linkTunnel                     // also a modem
-	linkVirtual                    // veth or dummy, by its name; also an interface without a carrier
+	linkContainers linkKind = iota // a local container network; never chosen on its kind alone
+	linkBridge                     // a bridge with no port that leads off the host
+	linkTunnel                     // a tunnel or a modem
+	linkVirtual                    // named like a veth or dummy interface, or without a carrier
 	linkWireless
 	linkCable
 )
 
-// candidate is an address of this machine.
+// candidate is one of this host's addresses.
 type candidate struct {
 	prefix netip.Prefix
-	name   string // of the interface
+	name   string // interface name
 	kind   linkKind
 }
 
-// Choose returns the address of this machine that other gateways most likely reach: the one in the network of a peer, or
-// else that of a cable before WiFi before tunnels and modems. Among equal interfaces the default route decides. peers are
-// addresses of other gateways, as in Config.Join; host names are ignored. It returns an error if the machine has no address
-// yet, or several equal ones. It never returns floating, which may be zero. It sends no packet.
+// Choose returns the local address that other gateways are most likely to reach. It prefers an address on the
+// same network as a peer, then wired interfaces, then WiFi, then tunnels and modems. The default route breaks
+// ties. peers are addresses of other gateways as in Config.Join; host names are ignored. Choose never returns
+// the site's virtual IP, which may be the zero value, and it sends no packets.
+//
+// It returns an error if the interfaces can't be listed, if the host has no usable address yet, or if several
+// addresses are equally good. There are no sentinel errors.
 func Choose(peers []string, floating netip.Addr) (Choice, error) {
 	all, err := candidates()
 	if err != nil {
-		return Choice{}, fmt.Errorf("can't list the addresses of this machine: %w", err)
+		return Choice{}, fmt.Errorf("can't list the addresses of this host: %w", err)
 	}
 	all = slices.DeleteFunc(all, func(c candidate) bool { return c.prefix.Addr() == floating })
 	var others []netip.Addr
@@ -60,11 +63,13 @@ func Choose(peers []string, floating netip.Addr) (Choice, error) {
 	return choose(all, others, sourceFor)
 }
 
-// choose is Choose. source returns the source address of packets to an address, or the zero value without a route.
+// choose implements Choose. source returns the source address that packets to an address would have, or the
+// zero value if there is no route.
 func choose(all []candidate, peers []netip.Addr, source func(netip.Addr) netip.Addr) (Choice, error) {
-	outside := []netip.Addr{source(netip.MustParseAddr("192.0.2.1")), source(netip.MustParseAddr("2001:db8::1"))} // for documentation
+	outside := []netip.Addr{source(netip.MustParseAddr("192.0.2.1")), source(netip.MustParseAddr("2001:db8::1"))} // addresses reserved for documentation
 	hasDefaultRoute := func(c candidate) bool { return slices.Contains(outside, c.prefix.Addr()) }
-	// The default route leads to every address, also to a peer's former one. So it proves nothing.
+	// The default route matches every address, including a peer's stale one, so it is no evidence of a path
+	// to the peer.
 	leadsToPeer := func(c candidate) bool {
 		return slices.ContainsFunc(peers, func(peer netip.Addr) bool {
 			isOwn := slices.ContainsFunc(all, func(own candidate) bool { return own.prefix.Addr() == peer })
@@ -73,13 +78,13 @@ func choose(all []candidate, peers []netip.Addr, source func(netip.Addr) netip.A
 	}
 	kind := func(c candidate) linkKind {
 		if hasDefaultRoute(c) && c.kind != linkTunnel && c.kind != linkWireless {
-			return linkCable // the machine's own link, whatever its name is
+			return linkCable // the host's primary link, whatever its name
 		}
 		return c.kind
 	}
 	best := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return kind(c) == linkContainers && !leadsToPeer(c) })
 	if len(best) == 0 {
-		return Choice{}, errors.New("this machine has no address that others can reach; connect it to the network, or set advertise in [site]")
+		return Choice{}, errors.New("this host has no address that others can reach; connect it to the network, or set advertise in [site]")
 	}
 	prefer := func(isBetter func(candidate) bool) {
 		if slices.ContainsFunc(best, isBetter) {
@@ -92,9 +97,9 @@ func choose(all []candidate, peers []netip.Addr, source func(netip.Addr) netip.A
 		prefer(func(c candidate) bool { return kind(c) == k })
 	}
 	prefer(hasDefaultRoute)
-	first := best[0] // of one interface, the first address is the primary one
+	first := best[0] // an interface's first address is its primary one
 	if slices.ContainsFunc(best, func(c candidate) bool { return c.name != first.name && c.prefix.Masked() != first.prefix.Masked() }) {
-		return Choice{}, fmt.Errorf("this machine has several addresses: %s; set advertise in [site] to the right one, or join to the address of another gateway",
+		return Choice{}, fmt.Errorf("this host has several addresses: %s; set advertise in [site] to the right one, or set join to the address of another gateway",
 			strings.Join(describe(best), ", "))
 	}
 	others := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c == first || c.prefix.Addr().Is4() != first.prefix.Addr().Is4() })
@@ -108,11 +113,11 @@ func describe(all []candidate) (texts []string) {
 	return texts
 }
 
-// candidates returns the addresses that are neither loopback nor link-local, of the interfaces that are up.
+// candidates returns the addresses of all interfaces that are up, except loopback and link-local addresses.
 func candidates() (all []candidate, err error) {
 	interfaces, err := net.Interfaces()
 	for _, i := range interfaces {
-		addrs, _ := i.Addrs() // the interface may be gone
+		addrs, _ := i.Addrs() // the interface may have disappeared
 		for _, a := range addrs {
 			if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() && i.Flags&net.FlagUp != 0 {
 				all = append(all, candidate{p, i.Name, kindOf(sysfsNet, &i)})
@@ -124,7 +129,7 @@ func candidates() (all []candidate, err error) {
 
 const sysfsNet = "/sys/class/net"
 
-// kindOf returns the kind of an interface, by its name, its flags and sysfs.
+// kindOf classifies an interface using its name, its flags and sysfs.
 func kindOf(sysfs string, i *net.Interface) linkKind {
 	begins := func(prefixes string) bool {
 		return slices.ContainsFunc(strings.Fields(prefixes), func(p string) bool { return strings.HasPrefix(i.Name, p) })
@@ -132,7 +137,7 @@ func kindOf(sysfs string, i *net.Interface) linkKind {
 	_, notBridge := os.Stat(filepath.Join(sysfs, i.Name, "bridge"))
 	devices, _ := filepath.Glob(filepath.Join(sysfs, i.Name, "lower_*", "device"))
 	switch {
-	case len(devices) > 0: // a bridge, bond or VLAN on a network card
+	case len(devices) > 0: // a bridge, bond or VLAN on top of a physical NIC
 		return linkCable
 	case begins("docker br- podman cni flannel cali kube- virbr lxcbr lxdbr incusbr balena hassio vboxnet vmnet"):
 		return linkContainers
@@ -148,8 +153,8 @@ func kindOf(sysfs string, i *net.Interface) linkKind {
 	return linkCable
 }
 
-// sourceFor returns the source address of packets to an address, or the zero value without a route. It sends nothing:
-// connecting a UDP socket only consults the routing table.
+// sourceFor returns the source address that packets to the given address would have, or the zero value if
+// there is no route. It sends nothing: connecting a UDP socket only consults the routing table.
 func sourceFor(to netip.Addr) netip.Addr {
 	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, 9)))
 	if err != nil {

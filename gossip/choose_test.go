@@ -16,7 +16,7 @@ func TestChoose(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// A star marks the address of the default route.
+	// An asterisk marks the address that has the default route.
 	for _, test := range []struct{ own, peer, want string }{
 		{"eth0=10.0.0.5/24 eth0=fd00::5/64", "", "10.0.0.5 (eth0)"},
 		{"eth0=fd00::5/64 docker0=172.17.0.1/16", "", "fd00::5 (eth0)"},
@@ -34,8 +34,8 @@ func TestChoose(t *testing.T) {
 		{"eth0=10.0.0.5/24 eth0=10.3.0.99/24", "", "10.0.0.5 (eth0)"},
 		{"eth0=10.0.0.5/24 eth1=10.0.0.6/24", "", "10.0.0.5 (eth0)"},
 		{"eth0=10.0.0.5/24 eth1=10.1.0.5/24", "10.1.0.6", "10.1.0.5 (eth1)"},
-		{"eth0=10.0.0.5/24 eth1=10.1.0.5/24", "", "this machine has several addresses: 10.0.0.5 (eth0), 10.1.0.5 (eth1); set advertise"},
-		{"docker0=172.17.0.1/16", "", "this machine has no address that others can reach"}, // at boot, before DHCP
+		{"eth0=10.0.0.5/24 eth1=10.1.0.5/24", "", "this host has several addresses: 10.0.0.5 (eth0), 10.1.0.5 (eth1); set advertise"},
+		{"docker0=172.17.0.1/16", "", "this host has no address that others can reach"}, // at boot, before DHCP
 	} {
 		var all []candidate
 		var routed netip.Addr

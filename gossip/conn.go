@@ -16,12 +16,12 @@ import (
 // errConnTooLong is returned by reads beyond connBytesMax.
 var errConnTooLong = errors.New("gossip: a peer sent more than any site needs")
 
-// limitedConn is a TCP connection of gossip. It can be read up to connBytesMax.
+// limitedConn is a gossip TCP connection from which at most connBytesMax bytes can be read.
 type limitedConn struct {
 	net.Conn
 	left     int           // bytes that may still be read; used by the reading goroutine only
-	answered atomic.Bool   // something was read
-	extra    time.Duration // is added to deadlines
+	answered atomic.Bool   // at least one byte was read
+	extra    time.Duration // added to deadlines
 	closing  sync.Once
 	closed   func(answered bool) // called once, by Close
 }
@@ -30,7 +30,7 @@ func newLimitedConn(c net.Conn, closed func(answered bool)) *limitedConn {
 	return &limitedConn{Conn: c, left: connBytesMax, closed: closed}
 }
 
-// Read implements net.Conn. It returns errConnTooLong after connBytesMax.
+// Read implements net.Conn. It returns errConnTooLong once connBytesMax bytes have been read.
 func (l *limitedConn) Read(b []byte) (int, error) {
 	if l.left == 0 {
 		return 0, errConnTooLong
@@ -46,7 +46,7 @@ func (l *limitedConn) Read(b []byte) (int, error) {
 // SetDeadline implements net.Conn.
 func (l *limitedConn) SetDeadline(t time.Time) error { return l.Conn.SetDeadline(t.Add(l.extra)) }
 
-// Close implements net.Conn. The first call reports whether anything was read.
+// Close implements net.Conn. The first call invokes the callback, telling it whether anything was read.
 func (l *limitedConn) Close() error {
 	err := l.Conn.Close()
 	l.closing.Do(func() { l.closed(l.answered.Load()) })
@@ -84,9 +84,9 @@ func (t *netTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn
 	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
-// DialAddressTimeout implements memberlist.NodeAwareTransport. memberlist opens TCP
-// connections for push/pull, and for members that have not answered a UDP probe. So if
-// there is no answer over TCP either, the member can't be reached from here.
+// DialAddressTimeout implements memberlist.NodeAwareTransport. memberlist opens TCP connections for push/pull
+// and to probe members that did not respond over UDP. So if there is no response over TCP either, the member
+// is unreachable from this gateway.
 func (t *netTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if _, err := netip.ParseAddrPort(a.Addr); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err) // host names are resolved by the joiner

@@ -26,13 +26,13 @@ func TestConnectionsPerHost(t *testing.T) {
 	last := conns[len(conns)-1]
 	last.SetDeadline(time.Now().Add(await.Limit))
 	if _, err := last.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Error("the last connection is open")
+		t.Error("the last connection is still open")
 	}
 	a.transport.mu.Lock()
 	n := len(a.transport.inbound)
 	a.transport.mu.Unlock()
 	if n > connsPerHostMax {
-		t.Errorf("%d connections of one host, want at most %d", n, connsPerHostMax)
+		t.Errorf("%d connections from one host, want at most %d", n, connsPerHostMax)
 	}
 }
 
@@ -62,6 +62,6 @@ func TestConnectionBytesMax(t *testing.T) {
 	s.Close()
 	s.Close()
 	if answered := <-closed; !answered || len(closed) != 0 {
-		t.Errorf("answered %v, %d more calls of closed; want true, 0", answered, len(closed))
+		t.Errorf("responded %v, %d more calls to closed; want true, 0", answered, len(closed))
 	}
 }

@@ -2,8 +2,8 @@ package gossip
 
 import "testing"
 
-// Two gateways that have declared each other dead join again after a network failure. Their only configured address is
-// that of a gateway that has left.
+// Two gateways that have declared each other dead rejoin after a network partition, even though their only
+// configured address belongs to a gateway that has left.
 func TestJoinAfterNetworkFailure(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		k := newKey(t)

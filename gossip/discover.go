@@ -24,15 +24,15 @@ import (
 
 const (
 	mdnsService  = "_cistern._tcp"
-	mdnsWait     = time.Second // for answers to one query
-	mdnsBytesMax = 9000        // of an answer (RFC 6762)
-	mdnsFailures = 2           // queries in a row that have to fail before Search reports it: one answer may be late
-	// neighborsMax and neighborFor limit the number and age of stored answers.
+	mdnsWait     = time.Second // how long to wait for responses to a query
+	mdnsBytesMax = 9000        // maximum size of a response (RFC 6762)
+	mdnsFailures = 2           // consecutive failed queries before Search reports an error; a single response may just be late
+	// neighborsMax and neighborFor limit the number and age of stored responses.
 	neighborsMax = 64
 	neighborFor  = 10 * time.Minute
 )
 
-// neighbors are the gateways of this site that mDNS has found.
+// neighbors is the set of this site's gateways that were discovered through mDNS.
 type neighbors struct {
 	mu   sync.Mutex
 	seen map[netip.AddrPort]time.Time
@@ -56,15 +56,15 @@ func (n *neighbors) list() []netip.AddrPort {
 	return slices.SortedFunc(maps.Keys(n.seen), netip.AddrPort.Compare)
 }
 
-// keepDiscovering announces this gateway by mDNS and searches for others of its
-// site: often while this gateway is alone, rarely otherwise.
+// keepDiscovering announces this gateway over mDNS and queries for the other gateways of its site. It queries
+// often while it has no peers, and rarely otherwise.
 func (m *Membership) keepDiscovering(ctx context.Context) {
 	if !m.config.MDNS {
 		return
 	}
 	log, self := m.config.Logger, m.transport.advertise
 	if self.Addr().IsLoopback() {
-		log.Info("no mDNS on loopback")
+		log.Info("mDNS is disabled on loopback")
 		return
 	}
 	iface := interfaceOf(self.Addr())
@@ -78,16 +78,16 @@ func (m *Membership) keepDiscovering(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		case err == nil && announceErr != nil:
-			err = fmt.Errorf("this gateway can't answer on UDP port 5353: %w", announceErr)
+			err = fmt.Errorf("this gateway can't respond on UDP port 5353: %w", announceErr)
 		case err == nil && !isHeard:
-			err = errors.New("not even this gateway's own answer arrives: a firewall drops UDP port 5353")
+			err = errors.New("no response, not even from this gateway itself: a firewall is blocking UDP port 5353")
 		}
 		if failures++; err == nil {
 			failures = 0
 			m.searchErr.Store(nil)
 		}
 		if failures == mdnsFailures {
-			log.Warn("can't search for gateways by mDNS", "error", err)
+			log.Warn("can't discover gateways over mDNS", "error", err)
 			m.searchErr.Store(&err)
 		}
 		pause := m.config.Profile.MDNSInterval
@@ -103,14 +103,14 @@ func (m *Membership) keepDiscovering(ctx context.Context) {
 	}
 }
 
-// Search is the state of the search by mDNS.
+// Search is the state of mDNS discovery.
 type Search struct {
-	IsOn   bool     // false without Config.MDNS, and on loopback
-	Err    error    // why it can't search; nil if it can
-	Absent []string // addresses that it has found, where no member is present
+	IsOn   bool     // false if Config.MDNS is unset or gossip is on loopback
+	Err    error    // why discovery is failing; nil if it works
+	Absent []string // discovered addresses at which no member is present
 }
 
-// Search returns the state of the search by mDNS.
+// Search returns the state of mDNS discovery.
 func (m *Membership) Search() Search {
 	s := Search{IsOn: m.config.MDNS && !m.transport.advertise.Addr().IsLoopback()}
 	if err := m.searchErr.Load(); err != nil {
@@ -127,8 +127,8 @@ func (m *Membership) Search() Search {
 
 func (m *Membership) alone() bool { return len(m.others()) == 0 }
 
-// mdnsTags returns the tags by which gateways of one site recognise each other, one for each site key.
-// Others on the network can see which gateways belong to the same site, but not the key.
+// mdnsTags returns the TXT tags by which the gateways of a site recognize each other, one per site key. An
+// observer on the network can tell which gateways belong to the same site, but does not learn the key.
 func (m *Membership) mdnsTags() (tags []string) {
 	for _, k := range m.keys.all {
 		tags = append(tags, "site="+k.Fingerprint())
@@ -136,16 +136,16 @@ func (m *Membership) mdnsTags() (tags []string) {
 	return tags
 }
 
-// noLog discards the log of the mdns package, which has a line for each packet that it can't parse.
+// noLog discards the output of the mdns package, which logs every packet that it can't parse.
 var noLog = log.New(io.Discard, "", 0)
 
-// announce answers mDNS queries for the service until stop is called.
+// announce responds to mDNS queries for the service until stop is called.
 func (m *Membership) announce(iface *net.Interface) (stop func() error, err error) {
 	self, txt := m.transport.advertise, m.mdnsTags()
 	if m.config.Site != "" {
 		txt = append(txt, "name="+m.config.Site)
 	}
-	// Another service may announce the machine's host name already, so this is another one.
+	// Another service may already be announcing the real host name, so use a distinct one.
 	host := "cistern-" + m.config.Key.Fingerprint()[:8] + "-" + m.config.Name + ".local."
 	zone, err := mdns.NewMDNSService(m.config.Name, mdnsService, "local.", host, int(self.Port()),
 		[]net.IP{self.Addr().AsSlice()}, txt)
@@ -159,9 +159,9 @@ func (m *Membership) announce(iface *net.Interface) (stop func() error, err erro
 	return server.Shutdown, nil
 }
 
-// discover sends one query, and stores the gateways of this site that answer. isHeard reports whether there is one; this
-// gateway answers, too. The client of the mdns package can't do this: it needs a default route, and merges the answers of
-// gateways that have the same name.
+// discover sends one query and stores the gateways of this site that respond. isHeard reports whether any
+// did, counting this gateway itself. The mdns package's client is not used because it requires a default
+// route and merges responses from gateways that have the same name.
 func (m *Membership) discover(ctx context.Context, iface *net.Interface) (isHeard bool, err error) {
 	c, err := sendQuery(m.transport.advertise.Addr().Is4(), iface)
 	if err != nil {
@@ -174,7 +174,7 @@ func (m *Membership) discover(ctx context.Context, iface *net.Interface) (isHear
 	}
 	for packet := make([]byte, mdnsBytesMax); ; {
 		n, err := c.Read(packet)
-		if err != nil { // the deadline has passed, or ctx has ended
+		if err != nil { // the deadline has passed, or ctx was canceled
 			return isHeard, nil
 		}
 		if addr, ok := m.neighbor(parseAnswer(packet[:n])); ok {
@@ -184,11 +184,11 @@ func (m *Membership) discover(ctx context.Context, iface *net.Interface) (isHear
 	}
 }
 
-// sendQuery sends a query for the service, and returns the socket at which the answers arrive. With a nil iface the routing
-// table chooses the interface.
+// sendQuery sends a query for the service and returns the socket on which the responses will arrive. If iface
+// is nil, the routing table selects the interface.
 func sendQuery(isIPv4 bool, iface *net.Interface) (*net.UDPConn, error) {
 	if iface != nil && iface.Flags&net.FlagMulticast == 0 {
-		return nil, fmt.Errorf("the interface %s has no multicast", iface.Name)
+		return nil, fmt.Errorf("interface %s does not support multicast", iface.Name)
 	}
 	query, err := (&dns.Msg{Question: []dns.Question{{Name: mdnsService + ".local.", Qtype: dns.TypePTR, Qclass: dns.ClassINET}}}).Pack()
 	if err != nil {
@@ -217,7 +217,8 @@ func sendQuery(isIPv4 bool, iface *net.Interface) (*net.UDPConn, error) {
 	return c, nil
 }
 
-// parseAnswer returns the port, addresses and tags in an answer. They are empty if it can't be read.
+// parseAnswer extracts the port, addresses and tags from a response. They are empty if the packet can't be
+// parsed.
 func parseAnswer(packet []byte) *mdns.ServiceEntry {
 	var answer dns.Msg
 	e := new(mdns.ServiceEntry)
@@ -239,7 +240,7 @@ func parseAnswer(packet []byte) *mdns.ServiceEntry {
 	return e
 }
 
-// neighbor returns the address in an answer, and false if the answer is from another site.
+// neighbor returns the address in a response, or false if the response is from another site.
 func (m *Membership) neighbor(e *mdns.ServiceEntry) (netip.AddrPort, bool) {
 	if !slices.ContainsFunc(m.mdnsTags(), func(tag string) bool { return slices.Contains(e.InfoFields, tag) }) || e.Port < 1 || e.Port > 65535 {
 		return netip.AddrPort{}, false

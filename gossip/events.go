@@ -10,8 +10,8 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// events implements memberlist's callbacks. Most of them are called under memberlist's
-// lock, so they store their arguments and return.
+// events implements memberlist's callbacks. Most of them run under memberlist's lock, so they only store
+// their arguments and return.
 type events struct{ m *Membership }
 
 func addrOf(n *memberlist.Node) string {
@@ -28,8 +28,8 @@ func (e events) NotifyUpdate(n *memberlist.Node) {
 	}
 }
 
-// NotifyLeave implements memberlist.EventDelegate: a member is dead or has left. The
-// roster distinguishes these by the member's Meta.
+// NotifyLeave implements memberlist.EventDelegate: a member is dead or has left. The roster tells the two
+// apart by the member's Meta.
 func (e events) NotifyLeave(n *memberlist.Node) {
 	if n.Name != e.m.roster.self {
 		e.m.roster.gone(n.Name)
@@ -50,7 +50,7 @@ func (e events) NotifyConflict(existing, other *memberlist.Node) {
 	e.m.roster.addConflict(existing.Name, addrOf(existing), addrOf(other))
 }
 
-// NotifyPingComplete implements memberlist.PingDelegate: a member has answered a probe.
+// NotifyPingComplete implements memberlist.PingDelegate: a member has responded to a probe.
 func (e events) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, mark []byte) {
 	e.m.transport.paths.noteUDPAnswer(addrOf(n), roundTrip)
 	e.m.roster.reached(n.Name, true)
@@ -61,7 +61,8 @@ func (e events) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, 
 // AckPayload implements memberlist.PingDelegate. The payload identifies this process.
 func (e events) AckPayload() []byte { return e.m.restarts.own[:] }
 
-// NotifyMsg implements memberlist.Delegate. A message is from Send, or a heartbeat with the name of its sender.
+// NotifyMsg implements memberlist.Delegate. b is either a message from Send or a heartbeat, which consists of
+// the sender's name.
 func (e events) NotifyMsg(b []byte) {
 	if len(b) > 0 && b[0] == messageMark {
 		e.m.queueMessage(b[1:])
@@ -73,7 +74,7 @@ func (e events) NotifyMsg(b []byte) {
 	}
 }
 
-// GetBroadcasts, LocalState and MergeRemoteState implement memberlist.Delegate. Gossip does not use them.
+// GetBroadcasts, LocalState and MergeRemoteState implement memberlist.Delegate. They are unused.
 func (events) GetBroadcasts(int, int) [][]byte { return nil }
 func (events) LocalState(bool) []byte          { return nil }
 func (events) MergeRemoteState([]byte, bool)   {}

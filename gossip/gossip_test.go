@@ -21,23 +21,24 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// childEnv makes the test binary run childMain instead of the tests. A test that needs a network namespace starts it so.
+// childEnv makes the test binary run childMain instead of the tests. It is used by tests that need their own
+// network namespace.
 const childEnv = "CISTERN_GOSSIP_TEST_CHILD"
 
 var childMain func() int
 
-// TestMain checks that no goroutine is left after the tests.
+// TestMain fails if the tests leak a goroutine.
 func TestMain(m *testing.M) {
 	if childMain != nil && os.Getenv(childEnv) != "" {
 		os.Exit(childMain())
 	}
 	code := m.Run()
 	if flag.Lookup("test.fuzz").Value.String() != "" {
-		os.Exit(code) // fuzzing has goroutines of its own
+		os.Exit(code) // fuzzing runs its own goroutines
 	}
 	if code == 0 && !await.Until(func() bool { return runtime.NumGoroutine() == 1 }) {
 		buf := make([]byte, 1<<16)
-		fmt.Printf("goroutines are left:\n%s\n", buf[:runtime.Stack(buf, true)])
+		fmt.Printf("leaked goroutines:\n%s\n", buf[:runtime.Stack(buf, true)])
 		code = 1
 	}
 	os.Exit(code)
@@ -65,7 +66,7 @@ func TestJoinAndMeta(t *testing.T) {
 				t.Errorf("%s got %+v, want a voter in zone north", g.config.Name, x.Meta)
 			}
 		}
-		await.True(t, func() bool { s, r := a.Packets(); return s > 0 && r > 0 }, "packets both ways") // everything else may have come over TCP
+		await.True(t, func() bool { s, r := a.Packets(); return s > 0 && r > 0 }, "packets in both directions") // everything else may have come over TCP
 		if h := a.HealthScore(); h != 0 {
 			t.Errorf("health score is %d, want 0", h)
 		}
@@ -77,9 +78,9 @@ func TestLeave(t *testing.T) {
 		all := n.site(t, 4, newKey(t), Wired())
 		all[3].stop()
 		for _, g := range all {
-			g.seesState("d", Left) // also d itself
+			g.seesState("d", Left) // including d itself
 		}
-		// A gateway of that name may return at another address.
+		// A gateway with the same name may return at a different address.
 		again := n.start(t, Config{Name: "d", Key: all[0].config.Key, Join: []string{all[1].Addr()}, Meta: Meta{Incarnation: 7}})
 		for _, g := range all[:3] {
 			x := g.sees("d", "back", func(m Member) bool { return m.State == Alive && m.Meta.Incarnation == 7 })
@@ -90,8 +91,8 @@ func TestLeave(t *testing.T) {
 	})
 }
 
-// If memberlist could not send Leaving in time, leave must not send the next message. It would replace Leaving, and the
-// others would take the stop for a death.
+// If memberlist could not send Leaving in time, leave must not send the next message. That would replace
+// Leaving, and the other gateways would mistake the shutdown for a failure.
 func TestLeavingIsNotReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		k, p := newKey(t), Wired()
@@ -102,13 +103,13 @@ func TestLeavingIsNotReplaced(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b.transport.start() // as Run does, which would end when it has left
+		b.transport.start() // stand in for Run, which would return after leaving
 		list, err := memberlist.Create(b.memberlistConfig())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer list.Shutdown()
-		await.True(t, func() bool { // a may answer before it is a member itself
+		await.True(t, func() bool { // a may respond before it is a member itself
 			_, err := list.Join([]string{a.Addr()})
 			return err == nil && list.NumMembers() == 2
 		}, "b to see a")
@@ -121,7 +122,7 @@ func TestLeavingIsNotReplaced(t *testing.T) {
 	})
 }
 
-// A process is killed, and starts again after the others have declared it dead.
+// A process is killed and restarts after the others have declared it dead.
 func TestRestartAfterDeath(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		k := newKey(t)
@@ -145,14 +146,14 @@ func TestRestartAfterDeath(t *testing.T) {
 	})
 }
 
-// A process restarts before a probe has failed. The others have to accept its new Meta.
+// A process restarts before any probe fails. The others must accept its new Meta.
 func TestFastRestart(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		k := newKey(t)
 		a := n.start(t, Config{Name: "a", Key: k})
 		b := n.start(t, Config{Name: "b", Key: k, Join: []string{a.Addr()}, Meta: Meta{Incarnation: 1}})
 		a.sees("b", "first", func(m Member) bool { return m.State == Alive && m.Meta.Incarnation == 1 })
-		for i := range 3 { // so that the old process has a higher state number
+		for i := range 3 { // give the old process a higher memberlist incarnation number
 			b.UpdateMeta(func(m *Meta) { m.Expect = i + 1 })
 			a.sees("b", "new", func(m Member) bool { return m.Meta.Expect == i+1 })
 		}
@@ -162,7 +163,8 @@ func TestFastRestart(t *testing.T) {
 	})
 }
 
-// A gateway restarts at another address before it is declared dead. Until then, the others see a name conflict.
+// A gateway restarts at a different address before it is declared dead. Until then, the others see a name
+// conflict.
 func TestFastRestartAtOtherAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		k := newKey(t)
@@ -179,8 +181,8 @@ func TestFastRestartAtOtherAddress(t *testing.T) {
 	})
 }
 
-// A gateway restarts at another address while the old one is suspected. memberlist then ignores the new address and reports
-// no conflict: see joiner.joinPresent.
+// A gateway restarts at a different address while its old one is suspected. memberlist then ignores the new
+// address without reporting a conflict. See joiner.joinPresent.
 func TestRestartOfSuspectAtOtherAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		k, p := newKey(t), Wired()
@@ -219,7 +221,7 @@ func TestOtherKeyCantJoin(t *testing.T) {
 		b := n.start(t, Config{Name: "b", Key: newKey(t), Join: []string{a.Addr()}, Logger: slog.New(logged)})
 		logged.await(t, "the site keys differ")
 		if len(a.Members()) != 1 || len(b.Members()) != 1 {
-			t.Errorf("a sees %v, b sees %v, want each only itself", a.Members(), b.Members())
+			t.Errorf("a sees %v, b sees %v, want each to see only itself", a.Members(), b.Members())
 		}
 		await.True(t, func() bool { return slices.Equal(b.OtherKey(), []string{a.Addr()}) }, "b to report the address of the other key")
 	})
@@ -274,7 +276,7 @@ func TestProbe(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer port.Close()
-		dying := make(chan struct{}) // closed: the port accepts one more connection, then it closes
+		dying := make(chan struct{}) // once closed, the port accepts one more connection and then closes
 		go func() {
 			for {
 				c, err := port.Accept()
@@ -295,7 +297,7 @@ func TestProbe(t *testing.T) {
 		if err := a.Probe(ctx, "b"); err != nil {
 			t.Errorf("b: %v", err)
 		}
-		if err := a.Probe(ctx, "c"); err != nil { // its site port is closed, but it answers
+		if err := a.Probe(ctx, "c"); err != nil { // its site port is closed, but it responds
 			t.Errorf("c: %v", err)
 		}
 		if err := a.Probe(ctx, "a"); err != nil {
@@ -308,14 +310,14 @@ func TestProbe(t *testing.T) {
 		if err := a.Probe(ctx, "c"); !errors.Is(err, ErrRefused) {
 			t.Errorf("c, killed: got %v, want %v", err, ErrRefused)
 		}
-		b.kill() // its site port still takes connections, as a stopped process does
+		b.kill() // its site port still accepts connections, like that of a suspended process
 		if err := a.Probe(ctx, "b"); !errors.Is(err, ErrSilent) {
-			t.Errorf("b, silent: got %v, want %v", err, ErrSilent)
+			t.Errorf("b, unresponsive: got %v, want %v", err, ErrSilent)
 		}
 		cancelled, cancel := context.WithCancel(ctx)
 		cancel()
 		if err := a.Probe(cancelled, "b"); !errors.Is(err, ErrSilent) || !errors.Is(err, context.Canceled) {
-			t.Errorf("b, cancelled: got %v, want %v and %v", err, ErrSilent, context.Canceled)
+			t.Errorf("b, canceled: got %v, want %v and %v", err, ErrSilent, context.Canceled)
 		}
 		close(dying)
 		if err := a.Probe(ctx, "b"); !errors.Is(err, ErrRefused) {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// BenchmarkIdle measures three idle gateways: the packets that each sends, and its percentage of a core. Half of the
-// packets are probes, and half are answers.
+// BenchmarkIdle measures the packet rate and CPU usage, in percent of a core, of each of three idle gateways.
+// Half of the packets are probes and half are responses.
 //
 //	go test -run '^$' -bench Idle -benchtime 1x ./gossip
 func BenchmarkIdle(b *testing.B) {
@@ -22,7 +22,7 @@ func BenchmarkIdle(b *testing.B) {
 				g.seesState("b", Alive)
 				g.seesState("c", Alive)
 			}
-			time.Sleep(time.Second) // until the joins have spread
+			time.Sleep(time.Second) // let the joins propagate
 			const d = 10 * time.Second
 			packets := func() (n int64) {
 				for _, g := range all {

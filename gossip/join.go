@@ -19,20 +19,20 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// joinMax is how many addresses are tried at a time.
+// joinMax is the maximum number of addresses tried at once.
 const joinMax = 64
 
-// youngFor is how long after its start a gateway also joins members that it sees already: see joinPresent.
+// youngFor is how long after startup a gateway also joins members that it already sees. See joinPresent.
 const youngFor = 30 * time.Second
 
-// joiner joins gateways that should be members and are not present.
+// joiner contacts gateways that should be members but are not present.
 type joiner struct {
 	m        *Membership
 	list     *memberlist.Memberlist
 	began    time.Time
 	resolved map[string]lookup
-	settled  map[netip.AddrPort]time.Time // when an address was joined last
-	failing  map[netip.AddrPort]string    // the last failure of an address: a log message
+	settled  map[netip.AddrPort]time.Time // when each address was last joined successfully
+	failing  map[netip.AddrPort]string    // the log message for each address's last failure
 }
 
 type lookup struct {
@@ -40,8 +40,8 @@ type lookup struct {
 	at    time.Time
 }
 
-// keepJoined joins missing gateways until ctx ends. The pauses grow, and start again from the shortest when
-// there is a new address.
+// keepJoined keeps joining missing gateways until ctx is canceled. It backs off between attempts, and resets
+// the backoff when a new address appears.
 func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) {
 	j := &joiner{m: m, list: list, began: time.Now(), resolved: map[string]lookup{}, settled: map[netip.AddrPort]time.Time{},
 		failing: map[netip.AddrPort]string{}}
@@ -57,8 +57,8 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 	}
 }
 
-// round tries the addresses of all missing gateways at the same time. fresh reports
-// whether one of them was not among the failures of the last round.
+// round tries the addresses of all missing gateways concurrently. fresh reports whether any of them was not
+// among the failures of the previous attempt.
 func (j *joiner) round(ctx context.Context) (fresh bool) {
 	addrs := j.missing(ctx)
 	errs := make([]error, len(addrs))
@@ -89,33 +89,33 @@ func (j *joiner) round(ctx context.Context) (fresh bool) {
 	return fresh
 }
 
-// joinPresent joins a random member that is present, in the first seconds after the start.
+// joinPresent joins a random present member during the first seconds after startup.
 //
-// It is for a gateway that has returned at another address. As long as the other gateways
-// suspect its old address, they ignore the new one, and memberlist reports no error. Once
-// they have declared the old one dead, joining again works.
+// This helps a gateway that has come back at a different address. While the other gateways still suspect its
+// old address they ignore the new one, and memberlist reports no error. Joining again succeeds once they have
+// declared the old address dead.
 func (j *joiner) joinPresent() {
 	if time.Since(j.began) > youngFor {
 		return
 	}
 	if present := j.m.others(); len(present) > 0 {
-		_, _ = j.list.Join([]string{present[rand.IntN(len(present))].Addr}) // the next round tries again
+		_, _ = j.list.Join([]string{present[rand.IntN(len(present))].Addr}) // retried on the next attempt
 	}
 }
 
-const otherKey = "can't join a gateway: it has another site key"
+const otherKey = "can't join a gateway: it has a different site key"
 
-// logFailure logs why an address can't be joined, unless that is equal to before. It
-// returns the message.
+// logFailure logs why addr could not be joined and returns the message. It logs nothing if the message equals
+// before.
 func (j *joiner) logFailure(ctx context.Context, addr netip.AddrPort, err error, before string) string {
 	level, message := slog.LevelInfo, "can't join a gateway yet"
-	// memberlist has no error values. Its text is the same whether the other gateway can't decrypt our
-	// message, or we can't decrypt the answer.
+	// memberlist has no sentinel errors. The text is the same whether the other gateway can't decrypt our
+	// message or we can't decrypt its response.
 	if strings.Contains(err.Error(), "could decrypt") {
 		level, message = slog.LevelError, otherKey
-		err = fmt.Errorf("%w: copy the key file of one gateway to all of its site", sitekey.ErrKeysDiffer)
+		err = fmt.Errorf("%w: copy one gateway's key file to all gateways of the site", sitekey.ErrKeysDiffer)
 	} else if only := errors.Unwrap(err); only != nil {
-		err = only // memberlist returns a list of one error, whose text has several lines
+		err = only // memberlist wraps the single error in a list with a multi-line message
 	}
 	if message != before && ctx.Err() == nil {
 		j.m.config.Logger.Log(ctx, level, message, "address", addr, "error", err)
@@ -123,8 +123,8 @@ func (j *joiner) logFailure(ctx context.Context, addr netip.AddrPort, err error,
 	return message
 }
 
-// missing returns the addresses of gateways that are not present: configured, remembered,
-// found by mDNS, or known from before they died.
+// missing returns the addresses of gateways that are not present. They come from the configuration, from
+// before the last restart, from mDNS, and from members that have died.
 func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 	var addrs []netip.AddrPort
 	present, dead := map[netip.AddrPort]bool{}, map[netip.AddrPort]bool{}
@@ -134,8 +134,8 @@ func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 		if err != nil || x.Name == j.m.config.Name {
 			continue
 		}
-		// Members ignore this gateway while another one has its name. Once they have declared the other one
-		// dead, joining again works.
+		// Members ignore this gateway while another one is using its name. Joining again succeeds once they
+		// have declared the other one dead.
 		if x.State.Present() && !nameTaken {
 			present[addr] = true
 		} else if x.State != Left {
@@ -163,14 +163,13 @@ func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 	return kept
 }
 
-// isNameTaken reports whether another gateway has the name of this one.
+// isNameTaken reports whether another gateway is using this gateway's name.
 func (j *joiner) isNameTaken() bool {
 	return slices.ContainsFunc(j.m.roster.listConflicts(), func(c Conflict) bool { return c.Name == j.m.config.Name })
 }
 
-// resolve returns the IP addresses of a configured address. A host name is resolved
-// again if no member is present at its last addresses, and every PushPullInterval
-// otherwise.
+// resolve returns the IP addresses for a configured address. A host name is resolved again if no member is
+// present at the addresses it last resolved to, and otherwise once per PushPullInterval.
 func (j *joiner) resolve(ctx context.Context, s string, present map[netip.AddrPort]bool) []netip.AddrPort {
 	last := j.resolved[s]
 	useful := slices.ContainsFunc(last.addrs, func(addr netip.AddrPort) bool { return present[addr] || j.m.isSelf(addr) })
@@ -185,7 +184,7 @@ func (j *joiner) resolve(ctx context.Context, s string, present map[netip.AddrPo
 			j.m.config.Logger.Warn("can't resolve the address of a gateway to join yet", "join", s, "error", err)
 		}
 		last.at = time.Now()
-		j.resolved[s] = last // the last known addresses may still be right
+		j.resolved[s] = last // the last known addresses may still be valid
 		return last.addrs
 	}
 	j.resolved[s] = lookup{addrs, time.Now()}
@@ -197,7 +196,7 @@ func (j *joiner) lookup(ctx context.Context, s string) ([]netip.AddrPort, error)
 	if err != nil {
 		return nil, err
 	}
-	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // an IP address is its own answer
+	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // an IP address resolves to itself
 	if err != nil {
 		return nil, err
 	}
@@ -208,8 +207,8 @@ func (j *joiner) lookup(ctx context.Context, s string) ([]netip.AddrPort, error)
 	return addrs, nil
 }
 
-// isSelf reports whether this gateway listens on an address. All gateways may have the
-// same configured addresses, their own included.
+// isSelf reports whether addr is this gateway's own address. All gateways may be configured with the same
+// list of addresses, which includes their own.
 func (m *Membership) isSelf(addr netip.AddrPort) bool {
 	if addr == m.transport.advertise {
 		return true

@@ -11,17 +11,18 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// keys are the site keys that this gateway accepts. A site's key is changed on one gateway after the other.
-// Meanwhile each gateway encrypts with the newest key that all present gateways accept.
+// keys holds the site keys that this gateway accepts. The site key is rotated one gateway at a time. During
+// the rotation, each gateway encrypts with the newest key that all present gateways accept.
 //
-// When the first gateway returns without an old key, the operator has dropped that key, and no other gateway accepts it any
-// more. Otherwise the thief of a card could take part until the last one has restarted.
+// As soon as one gateway comes back without an old key, the operator is known to have removed that key, and
+// all other gateways stop accepting it too. Otherwise someone with a stolen disk could take part in gossip
+// until the last gateway had restarted.
 type keys struct {
-	all     []sitekey.Key // the newest first
+	all     []sitekey.Key // newest first
 	ring    *memberlist.Keyring
-	dropped atomic.Int32 // number of the oldest keys that are not accepted any more
+	dropped atomic.Int32 // how many of the oldest keys are no longer accepted
 
-	announced map[string]string // Meta.Keys of up to announcedMax other gateways at the last call of choose
+	announced map[string]string // Meta.Keys of up to announcedMax other gateways, as of the last call to choose
 }
 
 const announcedMax = 2 * metadata.MembersMax
@@ -33,14 +34,14 @@ func newKeys(key sitekey.Key, older []sitekey.Key) (*keys, error) {
 		secrets = append(secrets, one.Gossip())
 	}
 	var err error
-	k.ring, err = memberlist.NewKeyring(secrets, secrets[len(secrets)-1]) // begin with the oldest, which all others have
+	k.ring, err = memberlist.NewKeyring(secrets, secrets[len(secrets)-1]) // start with the oldest, which all other gateways have
 	return k, err
 }
 
-// mark returns the beginning of a key's fingerprint. Other gateways recognise the key by it: see Meta.Keys.
+// mark returns a prefix of the key's fingerprint, by which other gateways recognize the key. See Meta.Keys.
 func mark(k sitekey.Key) string { return k.Fingerprint()[:sitekey.MarkLen] }
 
-// marks returns the marks of all keys that this gateway accepts, for gossip.
+// marks returns the fingerprint prefixes of all of this gateway's keys, in the format of Meta.Keys.
 func (k *keys) marks() string {
 	var all []string
 	for _, one := range k.all {
@@ -49,10 +50,10 @@ func (k *keys) marks() string {
 	return strings.Join(all, " ")
 }
 
-// accepted returns the keys that are not dropped.
+// accepted returns the keys that have not been dropped.
 func (k *keys) accepted() []sitekey.Key { return k.all[:len(k.all)-int(k.dropped.Load())] }
 
-// choose selects the newest key that all these gateways accept, to encrypt with.
+// choose selects the encryption key: the newest one that all the given gateways accept.
 func (k *keys) choose(others []Member) {
 	k.drop(others)
 	all := k.accepted()
@@ -67,7 +68,8 @@ func (k *keys) choose(others []Member) {
 	}
 }
 
-// drop removes the old keys that another gateway had and has no more, if it still has the newest one.
+// drop stops accepting the old keys that another gateway used to announce and no longer does, provided that
+// it still has the newest key.
 func (k *keys) drop(others []Member) {
 	for _, m := range others {
 		before, isKnown := k.announced[m.Name]
@@ -88,7 +90,7 @@ func (k *keys) drop(others []Member) {
 	}
 }
 
-// next selects another key, on a gateway that can't join any other with the current one.
+// next switches to the next key. It is used when this gateway can't join any other with the current one.
 func (k *keys) next() {
 	all := k.accepted()
 	now := slices.IndexFunc(all, func(one sitekey.Key) bool { return string(one.Gossip()) == string(k.ring.GetPrimaryKey()) })
@@ -97,11 +99,11 @@ func (k *keys) next() {
 
 func (k *keys) use(i int) {
 	if key := k.all[i].Gossip(); string(key) != string(k.ring.GetPrimaryKey()) {
-		_ = k.ring.UseKey(key) // it is in the ring
+		_ = k.ring.UseKey(key) // the key is known to be in the keyring
 	}
 }
 
-// others returns all present gateways but this one.
+// others returns all present gateways except this one.
 func (m *Membership) others() []Member {
 	return slices.DeleteFunc(m.roster.list(), func(x Member) bool { return !x.State.Present() || x.Name == m.config.Name })
 }

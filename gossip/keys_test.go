@@ -9,8 +9,8 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// The site key is changed on one gateway after the other. First all get the new key beside the old one, then the old one
-// is removed. The gateways that are not restarted stay alive for each other.
+// The site key is rotated one gateway at a time: first every gateway gets the new key alongside the old one,
+// then the old one is removed. The gateways that are not being restarted keep seeing each other as alive.
 func TestKeyChange(t *testing.T) {
 	old, new := newKey(t), newKey(t)
 	for name, both := range map[string][]sitekey.Key{"new key first": {new, old}, "old key first": {old, new}} {
@@ -37,13 +37,14 @@ func changeKey(t *testing.T, n *memoryNetwork, old sitekey.Key, both []sitekey.K
 				all[i].seesState(g.config.Name, Alive)
 			}
 			if after, _ := a.roster.get(b.config.Name); after.State != Alive || after.Since != before.Since {
-				t.Errorf("%s lost %s when %s got other keys", a.config.Name, b.config.Name, name)
+				t.Errorf("%s lost %s when %s changed keys", a.config.Name, b.config.Name, name)
 			}
 		}
 	}
 }
 
-// Two gateways have both keys, and encrypt with the new one. A gateway that returns with only the old key can join them.
+// Two gateways have both keys and encrypt with the new one. A gateway that returns with only the old key can
+// still join them.
 func TestJoinWithOldKey(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		old, new := newKey(t), newKey(t)
@@ -59,8 +60,8 @@ func TestJoinWithOldKey(t *testing.T) {
 	})
 }
 
-// The thief of a card has the old key, and takes part while the site's key is changed. He is out when the first gateway has
-// restarted without the old key, and can't come back.
+// An attacker with a stolen disk has the old key and takes part in gossip during the rotation. The attacker
+// is permanently locked out as soon as the first gateway restarts without the old key.
 func TestThiefIsOutAfterKeyChange(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		old, new := newKey(t), newKey(t)
@@ -80,7 +81,7 @@ func TestThiefIsOutAfterKeyChange(t *testing.T) {
 		for range 60 {
 			time.Sleep(time.Second)
 			if m, _ := b.roster.get("thief"); m.State.Present() {
-				t.Fatalf("the thief is back in the site: %+v", m)
+				t.Fatalf("the attacker has rejoined the site: %+v", m)
 			}
 		}
 	})

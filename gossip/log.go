@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-const linesMax = 64 // queued lines of memberlist's log
+const linesMax = 64 // capacity of the queue for memberlist's log lines
 
 // lines receives memberlist's log. memberlist often logs while it holds its lock, so
 // Write only queues a line, and drops it if the queue is full.
@@ -31,14 +31,14 @@ func (l *lines) Write(b []byte) (int, error) {
 	}
 	select {
 	case l.queue <- string(b):
-	default: // memberlist repeats its warnings
+	default: // drop it; memberlist repeats its warnings
 	}
 	return len(b), nil
 }
 
-// logLine logs one line. memberlist's errors and warnings are mostly about peers that did
-// not answer. They become warnings, at most one a minute of each kind. All other lines
-// have level debug, because logStates already logs the members' changes.
+// logLine logs one line from memberlist. Its errors and warnings are mostly about unresponsive peers, and are
+// logged as warnings, at most once a minute per kind. Everything else is logged at debug level, because
+// logStates already reports membership changes.
 func (l *lines) logLine(line string) {
 	line = strings.TrimSpace(line)
 	level, text, ok := strings.Cut(strings.TrimPrefix(line, "["), "] ")
@@ -56,8 +56,8 @@ func (l *lines) logLine(line string) {
 	l.limiter.Log(kind, slog.LevelWarn, "gossip: "+text)
 }
 
-// logChanges logs changes of members and memberlist's lines until end is closed. It also
-// chooses the site key after each change.
+// logChanges logs membership changes and memberlist's output until end is closed. It also reselects the
+// encryption key after each change.
 func (m *Membership) logChanges(changed <-chan struct{}, end <-chan struct{}) {
 	logged, conflicts := map[string]State{m.config.Name: Alive}, map[string]time.Time{}
 	for {
@@ -97,24 +97,24 @@ func (m *Membership) logState(x Member, before State, known bool) {
 	log, attrs := m.config.Logger, []any{"gateway", x.Name, "address", x.Addr}
 	switch {
 	case x.State == Suspect, x.State == Alive && known && before == Suspect:
-		log.Debug("gateway is "+x.State.String(), attrs...) // frequent in a bad network
+		log.Debug("gateway is "+x.State.String(), attrs...) // frequent on a lossy network
 	case x.State == Alive && known:
 		log.Info("gateway is alive again", append(attrs, "was", before.String())...)
 	case x.State == Alive:
 		log.Info("gateway joined", attrs...)
 	case x.State == Dead:
-		log.Warn("gateway is dead: it no longer answers", attrs...)
+		log.Warn("gateway is dead: it no longer responds", attrs...)
 	default:
 		log.Info("gateway left", attrs...)
 	}
 }
 
-// logConflicts logs each conflict once, as long as it lasts.
+// logConflicts logs each name conflict once, however long it lasts.
 func (m *Membership) logConflicts(logged map[string]time.Time) {
 	for _, c := range m.roster.listConflicts() {
 		key := c.Name + " " + c.Other
 		if time.Since(logged[key]) > conflictFor {
-			m.config.Logger.Error("two gateways have the same name: give one of them another",
+			m.config.Logger.Error("two gateways have the same name: rename one of them",
 				"gateway", c.Name, "address", c.Addr, "other", c.Other)
 		}
 		logged[key] = c.At

@@ -17,8 +17,9 @@ import (
 
 func init() { childMain = mdnsChild }
 
-// Gateways of one site find each other by mDNS. A gateway of another site does not join them. The test runs in a network
-// namespace of its own, without a default route. A gateway that can't search reports why.
+// Gateways of one site discover each other over mDNS, and a gateway of another site does not join them. A
+// gateway on which discovery fails reports why. The test runs in its own network namespace, without a default
+// route.
 func TestMDNS(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("ip"); err != nil || os.Getuid() != 0 {
@@ -39,7 +40,7 @@ func TestMDNS(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	if got := strings.Count(string(out), "\n"); got != 1 {
-		t.Errorf("a library has printed lines:\n%s", out)
+		t.Errorf("unexpected output from a library:\n%s", out)
 	}
 }
 
@@ -52,7 +53,7 @@ func mdnsChild() int {
 			return 1
 		}
 	}
-	var t testing.T // for its Helper; failures end in the time-out below
+	var t testing.T // only for Helper; failures surface as the timeout below
 	key, other := sitekey.Key{1}, sitekey.Key{2}
 	a := start(&t, Config{Name: "a", Bind: "10.99.0.1:7946", Key: key, MDNS: true, Site: "shed"})
 	b := start(&t, Config{Name: "b.2", Bind: "10.99.0.2:7946", Key: key, MDNS: true})
@@ -71,7 +72,7 @@ func mdnsChild() int {
 		return 1
 	}
 	mute := start(&t, Config{Name: "m", Bind: "10.98.0.1:7946", Key: sitekey.Key{3}, MDNS: true})
-	if !await.Until(func() bool { return mute.Search().Err != nil }) || !strings.Contains(mute.Search().Err.Error(), "mute0 has no multicast") {
+	if !await.Until(func() bool { return mute.Search().Err != nil }) || !strings.Contains(mute.Search().Err.Error(), "mute0 does not support multicast") {
 		fmt.Printf("without multicast: %+v\n", mute.Search())
 		return 1
 	}

@@ -10,12 +10,12 @@ type State uint8
 
 const (
 	Alive   State = iota
-	Suspect       // this gateway could not reach it directly; not declared dead
-	Dead          // declared dead: crashed, cut off, or without power
-	Left          // stopped, and announced it before
+	Suspect       // not directly reachable from this gateway, but not declared dead
+	Dead          // declared dead: crashed, disconnected, or without power
+	Left          // announced its departure and stopped
 )
 
-// String returns the word that status and logs use.
+// String returns the name of the state as it appears in status output and logs.
 func (s State) String() string {
 	if int(s) < len(stateNames) {
 		return stateNames[s]
@@ -28,24 +28,24 @@ var stateNames = [...]string{"alive", "suspect", "dead", "left"}
 // Present reports whether the member is alive or only suspected.
 func (s State) Present() bool { return s == Alive || s == Suspect }
 
-// Member is one gateway as this one sees it.
+// Member is this gateway's view of one gateway of the site.
 type Member struct {
 	Name  string
-	Addr  string // host:port of its gossip
+	Addr  string // host:port of its gossip listener
 	State State
-	Since time.Time // when it entered State; with the monotonic clock
-	Meta  Meta      // the last one received
+	Since time.Time // when it entered State; includes a monotonic clock reading
+	Meta  Meta      // the most recently received Meta
 
-	// The path from this gateway to the member. Watch does not report its changes.
-	RoundTrip  time.Duration // 0: not measured yet
-	UDPBlocked bool          // it answers only by TCP, although it is near enough for UDP
+	// The remaining fields describe the network path to the member. Watch does not report changes to them.
+	RoundTrip  time.Duration // 0 if not yet measured
+	UDPBlocked bool          // it responds only over TCP, although its latency is low enough for UDP
 }
 
-// Conflict is two gateways with one name. The first one remains a member. The others
-// ignore the second one until an operator renames it.
+// Conflict describes two gateways with the same name. The first one remains a member, and the site ignores
+// the second until an operator renames it.
 type Conflict struct {
 	Name  string
-	Addr  string // of the member that has the name
-	Other string // of the gateway that claims the name as well
+	Addr  string // address of the member that holds the name
+	Other string // address of the other gateway that claims it
 	At    time.Time
 }

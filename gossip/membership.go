@@ -20,27 +20,28 @@ import (
 
 // Config is the configuration of a Membership.
 type Config struct {
-	Name      string // unique on the site
-	Bind      string // IP address and port to listen on, TCP and UDP; port 0 is any
-	Advertise string // the address at which others reach it, if not Bind; a host name is resolved once
+	Name      string // unique within the site
+	Bind      string // IP address and port to listen on, for both TCP and UDP; port 0 picks a free port
+	Advertise string // address at which others reach this gateway, if not Bind; a host name is resolved once
 	Key       sitekey.Key
-	Older     []sitekey.Key // accepted as well, while the site changes its key
-	Join      []string      // host, host:port of other gateways; this one may be among them
-	MDNS      bool          // find other gateways by mDNS, and be found; not on loopback
+	Older     []sitekey.Key // also accepted, during key rotation
+	Join      []string      // host or host:port of other gateways; may include this one
+	MDNS      bool          // use mDNS to discover other gateways and be discovered; ignored on loopback
 	Site      string        // the site's name, shown by mDNS browsers
-	Profile   Profile       // the zero value stands for that of ProfileOf
+	Profile   Profile       // if zero, ProfileOf selects one
 	Meta      Meta
 	Logger    *slog.Logger
-	// Busy reports whether this gateway has handled records since the last call. Members are then probed more
-	// often, so that a failure is noticed earlier. nil: never busy.
+	// Busy reports whether this gateway has handled records since the last call. While it does, members are
+	// probed more often so that failures are detected sooner. If Busy is nil, the gateway is never busy.
 	Busy func() bool
-	// Remembered returns further addresses to join: host:port of gateways that were members before this start. It may be nil.
+	// Remembered returns additional addresses to join: the host:port of gateways that were members before
+	// this process started. It may be nil.
 	Remembered func() []string
 
-	network network // nil: kernelNetwork
+	network network // defaults to kernelNetwork
 }
 
-// Membership is one gateway's member of the site's gossip cluster.
+// Membership is a gateway's participation in the site's gossip cluster.
 type Membership struct {
 	config    Config
 	bind      netip.AddrPort
@@ -49,25 +50,29 @@ type Membership struct {
 	restarts  *restartDetector
 	lines     *lines
 	keys      *keys
-	neighbors neighbors // found by mDNS
+	neighbors neighbors // discovered through mDNS
 	rest      rest
 	messages  chan []byte
 
 	ran       atomic.Bool
 	list      atomic.Pointer[memberlist.Memberlist] // nil unless Run is running
 	searchErr atomic.Pointer[error]                 // see Search
-	otherKeys atomic.Pointer[[]string]              // addresses of gateways with another site key
+	otherKeys atomic.Pointer[[]string]              // addresses of gateways with a different site key
 
 	mu        sync.Mutex
 	meta      Meta
 	encoded   []byte        // meta, encoded
-	republish chan struct{} // buffers one value; sent when encoded has changed
+	republish chan struct{} // capacity 1; signaled when encoded changes
 }
 
-// ErrNotRunning is returned by Probe unless Run is running.
-var ErrNotRunning = errors.New("gossip does not run")
+// ErrNotRunning is returned by Probe when Run is not running.
+var ErrNotRunning = errors.New("gossip is not running")
 
-// New opens the sockets. No packet is sent or read before Run.
+// New opens the gossip sockets. No packets are sent or read until Run is called.
+//
+// It returns an error if c is invalid: a bad name or address, a Meta that is too large, or a non-loopback
+// address without a site key. Other errors come from the network, such as [syscall.EADDRINUSE] if the port is
+// in use.
 func New(c Config) (*Membership, error) {
 	m := &Membership{config: c, meta: c.Meta, republish: make(chan struct{}, 1), messages: make(chan []byte, messagesMax)}
 	m.rest.heartbeats = make(chan string, 4)
@@ -93,7 +98,7 @@ func (m *Membership) prepare() (err error) {
 		return err
 	}
 	if c.Key == (sitekey.Key{}) && !m.bind.Addr().IsLoopback() {
-		return errors.New("without a site key gossip stays on loopback: make one with cistern site init")
+		return errors.New("without a site key, gossip can only listen on loopback: create one with cistern site init")
 	}
 	if c.Profile == (Profile{}) {
 		_, c.Profile = ProfileOf(c.Bind)
@@ -119,8 +124,8 @@ func (m *Membership) prepare() (err error) {
 	return nil
 }
 
-// advertise returns the address at which others reach this gateway. Port 0 stands
-// for the port that will be bound.
+// advertise returns the address at which other gateways reach this one. Port 0 stands for the port that will
+// be bound.
 func (m *Membership) advertise() (netip.AddrPort, error) {
 	if m.config.Advertise == "" {
 		ip, err := advertised(m.config.Bind)
@@ -130,13 +135,13 @@ func (m *Membership) advertise() (netip.AddrPort, error) {
 	if err != nil {
 		return netip.AddrPort{}, err
 	}
-	found, err := net.ResolveIPAddr("ip", host) // memberlist carries no host names
+	found, err := net.ResolveIPAddr("ip", host) // memberlist only supports IP addresses
 	if err != nil {
 		return netip.AddrPort{}, fmt.Errorf("address to advertise: %w", err)
 	}
 	ip, _ := netip.AddrFromSlice(found.IP)
 	if ip.IsLoopback() && !m.bind.Addr().IsLoopback() && net.ParseIP(host) == nil { // Debian resolves its own name to 127.0.1.1
-		return netip.AddrPort{}, fmt.Errorf("address to advertise: %s is %s here, which no other gateway reaches; write the IP address", host, found)
+		return netip.AddrPort{}, fmt.Errorf("address to advertise: %s resolves to %s here, which other gateways can't reach; use an IP address", host, found)
 	}
 	return netip.AddrPortFrom(ip.Unmap(), port), nil
 }
@@ -144,7 +149,7 @@ func (m *Membership) advertise() (netip.AddrPort, error) {
 // Addr returns the host:port at which others reach this gateway.
 func (m *Membership) Addr() string { return m.transport.advertise.String() }
 
-// Members returns all known members sorted by name, including this gateway and the dead ones.
+// Members returns all known members, sorted by name. It includes this gateway and dead members.
 func (m *Membership) Members() []Member {
 	all := m.roster.list()
 	for i := range all {
@@ -153,14 +158,14 @@ func (m *Membership) Members() []Member {
 	return all
 }
 
-// Watch returns a channel that gets a value when Members or Conflicts have
-// changed, and a function that ends the watch.
+// Watch returns a channel that is signaled when Members or Conflicts change, and a function that stops the
+// watch.
 func (m *Membership) Watch() (<-chan struct{}, func()) { return m.roster.watchers.Watch() }
 
 // Conflicts returns the names that two gateways have recently claimed.
 func (m *Membership) Conflicts() []Conflict { return m.roster.listConflicts() }
 
-// OtherKey returns the addresses where gateways with another site key recently answered.
+// OtherKey returns the addresses at which gateways with a different site key have recently responded.
 func (m *Membership) OtherKey() []string {
 	if s := m.otherKeys.Load(); s != nil {
 		return *s
@@ -168,8 +173,8 @@ func (m *Membership) OtherKey() []string {
 	return nil
 }
 
-// HealthScore returns memberlist's health score of this gateway, from 0 (good) to
-// Profile.AwarenessMax-1 (worst). A slow machine and a bad network both raise it.
+// HealthScore returns memberlist's health score for this gateway, from 0 (healthy) to Profile.AwarenessMax-1
+// (worst). Both an overloaded host and a lossy network raise it.
 func (m *Membership) HealthScore() int {
 	if list := m.list.Load(); list != nil {
 		return list.GetHealthScore()
@@ -177,14 +182,17 @@ func (m *Membership) HealthScore() int {
 	return 0
 }
 
-// Packets returns how many gossip packets were sent and received.
+// Packets returns the number of gossip packets sent and received.
 func (m *Membership) Packets() (sent, received int64) {
 	return m.transport.sent.Load(), m.transport.received.Load()
 }
 
-// UpdateMeta changes this gateway's Meta. The other gateways get the new one soon;
-// UpdateMeta does not wait for that. A small change of FlashFree alone is not worth a
-// packet, and is dropped. After an error the Meta is unchanged.
+// UpdateMeta applies change to this gateway's Meta. The result is gossiped to the other gateways
+// asynchronously. An update that only changes FlashFree by a small amount is not worth a packet and is
+// dropped.
+//
+// It returns an error, and leaves the Meta unchanged, if the encoded result would not fit within
+// [MetaBytesMax].
 func (m *Membership) UpdateMeta(change func(*Meta)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -203,7 +211,8 @@ func (m *Membership) UpdateMeta(change func(*Meta)) error {
 	return nil
 }
 
-// Close closes the sockets of a Membership that never ran. Run closes them by itself.
+// Close closes the sockets of a Membership on which Run was never called. Otherwise it does nothing, because
+// Run closes them. Any error comes from closing the sockets.
 func (m *Membership) Close() error {
 	if m.ran.Swap(true) {
 		return nil
@@ -211,15 +220,15 @@ func (m *Membership) Close() error {
 	return m.transport.Shutdown()
 }
 
-// memberlistConfig returns the configuration of memberlist.
+// memberlistConfig builds the memberlist configuration.
 func (m *Membership) memberlistConfig() *memberlist.Config {
 	p, e, c := m.config.Profile, events{m}, memberlist.DefaultLANConfig()
 	c.Name, c.Transport, c.Keyring = m.config.Name, m.transport, m.keys.ring
 	c.BindAddr, c.BindPort = m.bind.Addr().String(), int(m.transport.port())
 	c.Delegate, c.Events, c.Conflict, c.Alive, c.Ping = e, e, e, e, e
 	c.Logger = log.New(m.lines, "", 0)
-	c.EnableCompression = false // packets are small, and encryption follows
-	c.UDPBufferSize = 1200      // passes tunnels: see port.LimitSegments
+	c.EnableCompression = false // packets are too small to benefit
+	c.UDPBufferSize = 1200      // small enough for tunnels; see transport.LimitSegments
 
 	c.ProbeInterval, c.ProbeTimeout, c.IndirectChecks = p.ProbeInterval, p.ProbeTimeout, p.IndirectChecks
 	c.SuspicionMult, c.SuspicionMaxTimeoutMult, c.AwarenessMaxMultiplier = p.SuspicionMult, p.SuspicionMaxMult, p.AwarenessMax

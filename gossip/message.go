@@ -7,15 +7,15 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// messageMark is the first byte of a message of Send. No name begins with it, so a version without messages ignores it
-// as the heartbeat of an unknown member.
+// messageMark is the first byte of every message sent with Send. No gateway name starts with it, so a version
+// that predates messages ignores one as a heartbeat from an unknown member.
 const messageMark = 0
 
-// messagesMax limits the messages that wait for their reader.
+// messagesMax is the capacity of the queue of unread messages.
 const messagesMax = 64
 
-// Send sends a message to a member, in one encrypted UDP packet. The member may count as dead. The message is lost without an
-// error if the member is unknown, or Run is not running.
+// Send sends a best-effort message to a member, in a single encrypted UDP packet. It sends even if the member
+// is considered dead. The message is silently dropped if the member is unknown or Run is not running.
 func (m *Membership) Send(to string, b []byte) {
 	list, members := m.list.Load(), m.Members()
 	i := slices.IndexFunc(members, func(x Member) bool { return x.Name == to })
@@ -27,12 +27,13 @@ func (m *Membership) Send(to string, b []byte) {
 	}
 }
 
-// Messages returns the messages that members have sent by Send. If the reader falls behind, further ones are lost.
+// Messages returns the channel of messages that members have sent with Send. New messages are dropped if the
+// reader falls behind.
 func (m *Membership) Messages() <-chan []byte { return m.messages }
 
 func (m *Membership) queueMessage(b []byte) {
 	select {
-	case m.messages <- slices.Clone(b): // memberlist uses b again
+	case m.messages <- slices.Clone(b): // memberlist reuses b
 	default:
 	}
 }

@@ -13,11 +13,11 @@ import (
 // bindAttempts limits the search for a port that is free for both TCP and UDP.
 const bindAttempts = 16
 
-// network opens the sockets of gossip. Tests use one in memory.
+// network opens the gossip sockets. Tests use an in-memory implementation.
 type network interface {
-	// listen binds TCP and UDP to the same port. Port 0 stands for any free one.
+	// listen binds TCP and UDP to the same port. Port 0 picks a free one.
 	listen(addr netip.AddrPort) (net.Listener, packetConn, error)
-	// dial connects by TCP.
+	// dial opens a TCP connection.
 	dial(ctx context.Context, addr string) (net.Conn, error)
 }
 
@@ -28,7 +28,7 @@ type packetConn interface {
 	Close() error
 }
 
-// kernelNetwork opens sockets of the operating system.
+// kernelNetwork uses the operating system's sockets.
 type kernelNetwork struct{}
 
 func (kernelNetwork) listen(addr netip.AddrPort) (tcp net.Listener, udp packetConn, err error) {

@@ -12,18 +12,19 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// memoryNetwork connects gateways of one process. Data arrives at once, or not at all if a gateway is disconnected.
+// memoryNetwork connects gateways within one process. Data arrives immediately, or not at all if a gateway is
+// disconnected.
 type memoryNetwork struct {
 	mu       sync.Mutex
 	sockets  map[netip.AddrPort]*memorySocket
 	cut      map[netip.AddrPort]bool
-	lastPort uint16 // the last one for port 0
+	lastPort uint16 // the last port assigned for port 0
 
 	noUDP     netip.AddrPort // the gateway whose packets are dropped
-	roundTrip time.Duration  // of packets and of dials
+	roundTrip time.Duration  // latency of packets and dials
 }
 
-// change calls f, which changes the network.
+// change calls f to modify the network.
 func (n *memoryNetwork) change(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -34,7 +35,7 @@ func newMemoryNetwork() *memoryNetwork {
 	return &memoryNetwork{sockets: map[netip.AddrPort]*memorySocket{}, cut: map[netip.AddrPort]bool{}, lastPort: 10000}
 }
 
-// setCut disconnects the gateway with that address, or connects it again.
+// setCut disconnects or reconnects the gateway at addr.
 func (n *memoryNetwork) setCut(addr string, cut bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -42,7 +42,7 @@ func TestMetaEncoding(t *testing.T) {
 	if got := decodeMeta(later); got != (Meta{Address: "here:1", Voter: true}) {
 		t.Errorf("got %+v from the Meta of a later version, want the known fields", got)
 	}
-	// The largest Meta has room for Leaving.
+	// Even the largest Meta has space for Leaving.
 	m := Meta{}
 	for n := MetaBytesMax; ; n-- {
 		m.Zone = strings.Repeat("z", n)
@@ -73,15 +73,15 @@ func TestWorthSending(t *testing.T) {
 	a := fullMeta()
 	change := func(f func(*Meta)) bool { b := a; f(&b); return worthSending(a, b) }
 	if change(func(*Meta) {}) || change(func(m *Meta) { m.FlashFree -= m.FlashFree / 100 }) {
-		t.Error("a small change of FlashFree is sent")
+		t.Error("a small change of DiskFree was sent")
 	}
 	if !change(func(m *Meta) { m.FlashFree /= 2 }) || !change(func(m *Meta) { m.FlashFree *= 2 }) ||
 		!change(func(m *Meta) { m.FlashFree--; m.Uplink = "down" }) || !change(func(m *Meta) { m.FlashFree = 0 }) {
-		t.Error("a change is not sent")
+		t.Error("a change was not sent")
 	}
 	a.FlashFree = 0
 	if !change(func(m *Meta) { m.FlashFree = 1 }) {
-		t.Error("the first FlashFree is not sent")
+		t.Error("the first DiskFree was not sent")
 	}
 }
 
@@ -106,12 +106,12 @@ func TestRosterStates(t *testing.T) {
 		}{
 			{"joins", func() { r.alive("b", "addr", Meta{}) }, Alive, false},
 			{"answers", func() { r.reached("b", true) }, Alive, true},
-			{"does not answer", func() { r.reached("b", false) }, Suspect, false},
-			{"does not answer again", func() { r.reached("b", false) }, Suspect, true},
+			{"does not respond", func() { r.reached("b", false) }, Suspect, false},
+			{"does not respond again", func() { r.reached("b", false) }, Suspect, true},
 			{"answers", func() { r.reached("b", true) }, Alive, false},
 			{"dies", func() { r.gone("b") }, Dead, false},
-			{"answers when dead", func() { r.reached("b", true) }, Dead, true},
-			{"is silent when dead", func() { r.reached("b", false) }, Dead, true},
+			{"responds when dead", func() { r.reached("b", true) }, Dead, true},
+			{"does not respond when dead", func() { r.reached("b", false) }, Dead, true},
 			{"returns", func() { r.alive("b", "addr2", Meta{Leaving: true}) }, Alive, false},
 			{"leaves", func() { r.gone("b") }, Left, false},
 		}
@@ -128,18 +128,18 @@ func TestRosterStates(t *testing.T) {
 			select {
 			case <-changed:
 				if s.unchanged {
-					t.Errorf("%s: watchers are notified, want no notification without a change", s.event)
+					t.Errorf("%s: watchers were notified, want no notification without a change", s.event)
 				}
 			default:
 				if !s.unchanged {
-					t.Errorf("%s: watchers are not notified, want a notification", s.event)
+					t.Errorf("%s: watchers were not notified, want a notification", s.event)
 				}
 			}
 		}
 		stop()
 		r.alive("c", "addr", Meta{})
 		if len(changed) != 0 {
-			t.Error("notified after the end of the watch")
+			t.Error("notified after the watch was stopped")
 		}
 		r.reached("a", false)
 		r.reached("nobody", false)
@@ -161,7 +161,7 @@ func TestRosterIsBounded(t *testing.T) {
 			r.alive(name, "addr", Meta{})
 		}
 		if err := r.admits("one more"); err == nil {
-			t.Error("more than MembersMax gateways are admitted")
+			t.Error("more than MembersMax gateways were admitted")
 		}
 		if err := r.admits("m0"); err != nil {
 			t.Errorf("a present member: %v", err)
@@ -176,10 +176,10 @@ func TestRosterIsBounded(t *testing.T) {
 			t.Errorf("%d members, want %d", n, metadata.MembersMax+goneMax)
 		}
 		if _, ok := r.get("g0"); ok {
-			t.Error("the oldest absent member is not deleted")
+			t.Error("the oldest absent member was not deleted")
 		}
 		if stateOf(t, r, fmt.Sprint("g", 3*goneMax-1)) != Dead {
-			t.Error("the latest absent member is deleted")
+			t.Error("the most recently absent member was deleted")
 		}
 		for i := range 100 {
 			r.addConflict("m0", "addr", fmt.Sprint("other", i))
@@ -228,7 +228,7 @@ func TestProfileOf(t *testing.T) {
 		}
 	}
 	if isWireless(dir, nil) {
-		t.Error("no interface is wireless")
+		t.Error("a nil interface counts as wireless")
 	}
 	if i := interfaceOf(netip.MustParseAddr("127.0.0.1")); i == nil || i.Flags&net.FlagLoopback == 0 {
 		t.Errorf("127.0.0.1 is on %v, want the loopback interface", i)
@@ -261,7 +261,7 @@ func TestLines(t *testing.T) {
 		t.Errorf("logged %q, want %q", got, want)
 	}
 	if fmt.Fprint(l, "[DEBUG] memberlist: Stream connection\n"); len(l.queue) != 0 {
-		t.Error("a debug line is queued although the logger drops it")
+		t.Error("a debug line was queued although the logger drops it")
 	}
 }
 
@@ -309,7 +309,7 @@ func TestNeighbor(t *testing.T) {
 		bad := good
 		change(&bad)
 		if addr, ok := m.neighbor(&bad); ok {
-			t.Errorf("%s: got %v, want it refused", name, addr)
+			t.Errorf("%s: got %v, want it rejected", name, addr)
 		}
 	}
 	for i := range 2 * neighborsMax {
@@ -324,14 +324,14 @@ func TestNeighbor(t *testing.T) {
 	}
 }
 
-// A conflict ends when one of the two gateways returns with another name.
+// A conflict is resolved when one of the two gateways returns under a different name.
 func TestConflictEndsWithNewName(t *testing.T) {
 	r := newRoster(Member{Name: "pi", Addr: "10.0.0.1:7610"})
 	r.addConflict("pi", "10.0.0.1:7610", "10.0.0.2:7610")
 	r.alive("pi", "10.0.0.1:7610", Meta{})
 	r.alive("third", "10.0.0.3:7610", Meta{})
 	if len(r.listConflicts()) != 1 {
-		t.Error("the conflict has ended while both have the name")
+		t.Error("the conflict was cleared although both gateways still use the name")
 	}
 	r.alive("second", "10.0.0.2:7610", Meta{})
 	if got := r.listConflicts(); len(got) > 0 {

@@ -10,28 +10,29 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// memberlist has one timeout for all members, and sends state changes only by UDP. So it declares a distant member dead
-// again and again, and a member behind a firewall that drops UDP gets changes only with the rare push/pull. But after
-// each probe that UDP has not answered in time, memberlist probes by TCP, and waits for the end of that. The transport
-// gives these probes the time that the path needs, and exchanges the state with such members by TCP.
+// memberlist uses the same timeout for all members and sends state changes only over UDP. Left to itself, it
+// would repeatedly declare a high-latency member dead, and a member behind a firewall that drops UDP would
+// learn of changes only from the infrequent push/pull. However, whenever a UDP probe times out, memberlist
+// falls back to a TCP probe and waits for it to finish. The transport uses this: it gives those probes as
+// much time as the path needs, and exchanges state with such members over TCP.
 
-// udpSilentFor is how long only probes by TCP have to be answered until UDP counts as blocked.
+// udpSilentFor is how long a member must respond only to TCP probes before UDP is considered blocked.
 const udpSilentFor = 5 * time.Second
 
-// path is the way to one address, as this gateway has measured it.
+// path holds this gateway's measurements of the network path to one address.
 type path struct {
-	last, before time.Duration // the last two round trips, of probes by UDP or of TCP's handshakes
+	last, before time.Duration // the last two round-trip times, from UDP probes or TCP handshakes
 	isMeasured   bool
-	udpSilent    time.Time // when a probe by UDP was first not answered in time; zero: the last one was
-	answersTCP   bool      // the last probe by TCP was answered, and none by UDP since
-	isExchanging bool      // a push/pull is queued or under way
+	udpSilent    time.Time // when UDP probes started timing out; zero if the last one succeeded
+	answersTCP   bool      // the last TCP probe succeeded, and no UDP probe has since
+	isExchanging bool      // a push/pull is queued or in progress
 }
 
 func (p *path) measured(roundTrip time.Duration) {
 	p.last, p.before, p.isMeasured = roundTrip, p.last, true
 }
 
-// paths has the path to each address. Its methods do not block.
+// paths tracks the path to each address. Its methods do not block.
 type paths struct {
 	profile  Profile
 	exchange chan string // addresses that need a push/pull
@@ -44,27 +45,27 @@ func newPaths(p Profile) *paths {
 	return &paths{profile: p, exchange: make(chan string, metadata.MembersMax), byAddr: map[string]*path{}}
 }
 
-// use calls f with the path to an address.
+// use calls f with the path to addr, under the lock.
 func (ps *paths) use(addr string, f func(*path)) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if ps.byAddr[addr] == nil {
 		if len(ps.byAddr) >= 4*metadata.MembersMax {
-			clear(ps.byAddr) // removes former members; the next probes fill it again
+			clear(ps.byAddr) // drops departed members; the next probes repopulate it
 		}
 		ps.byAddr[addr] = new(path)
 	}
 	f(ps.byAddr[addr])
 }
 
-// extraTime returns the time that a TCP connection to an address gets beyond memberlist's timeout.
+// extraTime returns how much time to add to memberlist's timeout for a TCP connection to addr.
 func (ps *paths) extraTime(addr string) (extra time.Duration) {
 	ps.use(addr, func(p *path) {
 		switch {
 		case !p.isMeasured:
 			extra = ps.profile.StreamTimeout
 		case p.answersTCP:
-			extra = 4*p.last + ps.profile.ProbeInterval // the probe by UDP has used up half of the time
+			extra = 4*p.last + ps.profile.ProbeInterval // the UDP probe has already used half of the time
 		default:
 			extra = 4 * p.last
 		}
@@ -72,7 +73,7 @@ func (ps *paths) extraTime(addr string) (extra time.Duration) {
 	return extra
 }
 
-// noteUDPAnswer notes that a probe by UDP was answered in time.
+// noteUDPAnswer records a timely response to a UDP probe.
 func (ps *paths) noteUDPAnswer(addr string, roundTrip time.Duration) {
 	ps.use(addr, func(p *path) {
 		p.measured(roundTrip)
@@ -80,8 +81,9 @@ func (ps *paths) noteUDPAnswer(addr string, roundTrip time.Duration) {
 	})
 }
 
-// noteTCPProbe notes the result of a probe by TCP. From the second one in a row on it requests a push/pull. That carries
-// the state changes, and its longer timeout measures a round trip that has suddenly grown.
+// noteTCPProbe records the result of a TCP probe. From the second consecutive one onward, it also requests a
+// push/pull. The push/pull carries the state changes, and its longer timeout allows a sudden increase in
+// round-trip time to be measured.
 func (ps *paths) noteTCPProbe(addr string, answered bool) {
 	ps.use(addr, func(p *path) {
 		p.answersTCP = answered
@@ -97,16 +99,16 @@ func (ps *paths) noteTCPProbe(addr string, answered bool) {
 	})
 }
 
-// describe sets the fields of a member that come from its path.
+// describe fills in the fields of m that come from its path.
 func (ps *paths) describe(m *Member) {
 	ps.use(m.Addr, func(p *path) {
-		m.RoundTrip = min(p.last, p.before) // a single long one may be a lost packet, or a busy processor
+		m.RoundTrip = min(p.last, p.before) // a single slow sample may be due to a lost packet or a busy CPU
 		isNear := m.RoundTrip < ps.profile.ProbeTimeout/2
 		m.UDPBlocked = p.answersTCP && isNear && time.Since(p.udpSilent) >= udpSilentFor
 	})
 }
 
-// keepExchanging makes the requested push/pulls until ctx ends.
+// keepExchanging performs the requested push/pulls until ctx is canceled.
 func (ps *paths) keepExchanging(ctx context.Context, list *memberlist.Memberlist) {
 	var exchanges sync.WaitGroup
 	defer exchanges.Wait()

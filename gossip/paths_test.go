@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// member returns a member as g sees it, with its path.
+// member returns g's view of a member, including its path.
 func (g *gateway) member(name string) Member {
 	all := g.Members()
 	return all[slices.IndexFunc(all, func(m Member) bool { return m.Name == name })]
 }
 
-// checkSteady checks that no gateway takes another one for dead or suspect within a minute.
+// checkSteady checks that no gateway considers another dead or suspect for one minute.
 func checkSteady(t *testing.T, all []*gateway) {
 	t.Helper()
 	began := time.Now()
@@ -20,7 +20,7 @@ func checkSteady(t *testing.T, all []*gateway) {
 	for _, g := range all {
 		for _, m := range g.Members() {
 			if m.State != Alive || m.Since.After(began) {
-				t.Errorf("%s sees %s %s for %s, want it alive all the time", g.config.Name, m.Name, m.State, time.Since(m.Since))
+				t.Errorf("%s sees %s %s for %s, want it alive throughout", g.config.Name, m.Name, m.State, time.Since(m.Since))
 			}
 		}
 	}
@@ -36,7 +36,7 @@ func TestMemberWithoutUDP(t *testing.T) {
 			t.Errorf("a sees %+v, c sees %+v; want UDP blocked to and from c only", a.Members(), c.Members())
 		}
 
-		// The site fences a gateway whose new incarnation does not arrive.
+		// The site would fence a gateway whose new incarnation does not arrive.
 		if err := c.UpdateMeta(func(m *Meta) { m.Incarnation = 7 }); err != nil {
 			t.Fatal(err)
 		}
@@ -48,7 +48,7 @@ func TestMemberWithoutUDP(t *testing.T) {
 		n.change(func() { n.noUDP = b.transport.advertise })
 		time.Sleep(2 * udpSilentFor)
 		if a.member("c").UDPBlocked {
-			t.Error("UDP passes to c again, but counts as blocked")
+			t.Error("UDP reaches c again but is still reported as blocked")
 		}
 		b.stop()
 		a.seesState("b", Left)
@@ -59,7 +59,7 @@ func TestDistantMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		all := n.site(t, 3, newKey(t), Wired())
 		n.change(func() { n.roundTrip = time.Second })
-		time.Sleep(15 * time.Second) // until all have measured it
+		time.Sleep(15 * time.Second) // wait until all have measured the latency
 		checkSteady(t, all)
 		if m := all[0].member("c"); m.RoundTrip != time.Second || m.UDPBlocked {
 			t.Errorf("a sees %+v, want a round trip of 1s, and UDP not blocked", m)

@@ -12,19 +12,20 @@ import (
 )
 
 var (
-	// ErrRefused means that the member's machine answers, but its ports are
-	// closed: the process has ended.
+	// ErrRefused means that the member's host is up but refuses connections to its ports, so the process has
+	// exited.
 	ErrRefused = errors.New("connection refused: its process is not running")
-	// ErrSilent means that no answer came. The machine, the process or the
-	// network may have failed.
-	ErrSilent = errors.New("no answer")
+	// ErrSilent means that the member did not respond. The host, the process or the network may have failed.
+	ErrSilent = errors.New("no response")
 	// ErrUnknownMember means that there is no member with the given name.
 	ErrUnknownMember = errors.New("unknown gateway")
 )
 
-// Probe probes a member at once. It returns nil if the process has answered,
-// ErrRefused if the process has ended, and ErrSilent if there was no answer. After a
-// crash of the process, ErrRefused takes one round trip.
+// Probe probes a member immediately and returns nil if its process responds.
+//
+// It returns [ErrRefused] if the process has exited, which takes only one round trip to detect, and
+// [ErrSilent] if there is no response. If ctx is done first, the error matches both ErrSilent and ctx.Err().
+// It returns [ErrUnknownMember] if no member has that name, and [ErrNotRunning] if Run is not running.
 func (m *Membership) Probe(ctx context.Context, name string) error {
 	if err := m.probe(ctx, name); err != nil {
 		return fmt.Errorf("gossip: probe of %s: %w", name, err)
@@ -83,13 +84,13 @@ func (m *Membership) probe(ctx context.Context, name string) error {
 	}
 }
 
-// refusedWait and refusedWaitMax are the first and the longest pause between two
-// attempts to connect to a gateway that is being probed.
+// refusedWait and refusedWaitMax are the initial and maximum backoff between attempts to connect to a gateway
+// that is being probed.
 const refusedWait, refusedWaitMax = 2 * time.Millisecond, 50 * time.Millisecond
 
-// becomesRefused connects to a member's ports until they are closed, or ctx ends. It
-// repeats that because the kernel closes the sockets of a killed process one after
-// another. The caller may have noticed the first one while the others are still open.
+// becomesRefused dials a member's ports until they refuse the connection or ctx is canceled, and reports
+// whether they did. It has to retry because the kernel closes the sockets of a killed process one at a time,
+// and the caller may have noticed the first while the others are still open.
 func (m *Membership) becomesRefused(ctx context.Context, x Member) bool {
 	pause := retry.Backoff{Min: refusedWait, Max: refusedWaitMax}
 	for !m.isRefused(ctx, x) {
@@ -100,8 +101,8 @@ func (m *Membership) becomesRefused(ctx context.Context, x Member) bool {
 	return true
 }
 
-// isRefused reports whether the member's site port and gossip port are both closed.
-// While a process starts or stops, only one of them may be closed.
+// isRefused reports whether both the member's site port and its gossip port are closed. While a process is
+// starting or stopping, only one of them may be.
 func (m *Membership) isRefused(ctx context.Context, x Member) bool {
 	if x.Meta.Address != "" && !m.dialRefused(ctx, x.Meta.Address) {
 		return false

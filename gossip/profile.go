@@ -8,47 +8,46 @@ import (
 	"time"
 )
 
-// Profile holds the times and limits of the failure detector. Shorter times detect a
-// failure earlier, but cause false alarms in a network that loses packets. Wired detects
-// failures in half the time of Wifi.
+// Profile holds the timings and limits of the failure detector. Shorter timings detect failures sooner, but
+// cause false positives on a lossy network. Wired detects failures in half the time that Wifi takes.
 //
-// All gateways declare a silent member dead after about
+// All gateways declare an unresponsive member dead after about
 //
 //	ProbeInterval + SuspicionMult × max(1, log10 n) × ProbeInterval
 //
-// if others confirm the suspicion. If they do not, the second part takes up to
-// SuspicionMaxMult times as long.
+// if other members confirm the suspicion. If none do, the second term grows by a factor of up to
+// SuspicionMaxMult.
 type Profile struct {
-	ProbeInterval time.Duration // between two probes; each is for the next member
-	ProbePause    time.Duration // the same on an idle gateway, while members answer; see also rest.go
-	ProbeTimeout  time.Duration // for the answer to a UDP probe, before indirect probes and TCP
-	ProbeAttempts int           // UDP probes of one Membership.Probe
+	ProbeInterval time.Duration // time between probes; members are probed in turn
+	ProbePause    time.Duration // the same on an idle gateway, as long as members respond; see also idle.go
+	ProbeTimeout  time.Duration // wait for a UDP probe before falling back to indirect probes and TCP
+	ProbeAttempts int           // UDP probes sent by one call to Membership.Probe
 
-	IndirectChecks   int // members that get a request for an indirect probe
+	IndirectChecks   int // number of members asked to probe indirectly
 	SuspicionMult    int
 	SuspicionMaxMult int
-	AwarenessMax     int // a slow gateway lengthens its probe interval and timeout up to this factor
+	AwarenessMax     int // a slow gateway stretches its probe interval and timeout by up to this factor
 
-	GossipInterval  time.Duration // between packets with state changes
-	GossipNodes     int           // members that get each of these packets
-	GossipToTheDead time.Duration // how long a dead member still gets them, so that it can refute its death
+	GossipInterval  time.Duration // time between packets that carry state changes
+	GossipNodes     int           // number of members that receive each of these packets
+	GossipToTheDead time.Duration // how long a dead member still receives them, so that it can refute its death
 	RetransmitMult  int           // a state change is sent RetransmitMult × log10(n+1) times
 
-	// PushPullInterval is the time between two exchanges of the full state with a
-	// random member, over TCP. They repair lost state changes.
+	// PushPullInterval is the time between full state exchanges with a random member over TCP. They make up
+	// for lost state changes.
 	PushPullInterval time.Duration
-	StreamTimeout    time.Duration // for each step of such an exchange
+	StreamTimeout    time.Duration // timeout for each step of such an exchange
 
-	ReclaimTime time.Duration // after its death a member may return at another address
+	ReclaimTime time.Duration // how long after its death a member may return at a different address
 
-	JoinBackoffMin time.Duration // the first pause between attempts to join
-	JoinBackoffMax time.Duration // the longest pause; limits the time until a repaired network is noticed
-	ResolveTimeout time.Duration // for host names among the addresses to join
-	MDNSInterval   time.Duration // between mDNS queries, unless this gateway is alone
-	LeaveTimeout   time.Duration // for the announcement of Left at the end of Run
+	JoinBackoffMin time.Duration // initial backoff between join attempts
+	JoinBackoffMax time.Duration // maximum backoff; bounds how long it takes to notice that the network is back
+	ResolveTimeout time.Duration // timeout for resolving the host names to join
+	MDNSInterval   time.Duration // time between mDNS queries while this gateway has peers
+	LeaveTimeout   time.Duration // timeout for announcing the departure at the end of Run
 }
 
-// Wired is for cables. All gateways know of a dead one after about a second.
+// Wired returns the profile for wired networks. All gateways learn of a failure within about a second.
 func Wired() Profile {
 	return Profile{
 		ProbeInterval: 200 * time.Millisecond, ProbePause: 300 * time.Millisecond, ProbeTimeout: 100 * time.Millisecond, ProbeAttempts: 3,
@@ -61,8 +60,8 @@ func Wired() Profile {
 	}
 }
 
-// Wifi is for networks that lose packets and stall. All gateways know of a dead one after
-// about two seconds, and a short disturbance does not cause false alarms.
+// Wifi returns the profile for networks that lose packets and stall. All gateways learn of a failure within
+// about two seconds, and brief interference does not cause false positives.
 func Wifi() Profile {
 	p := Wired()
 	p.ProbeInterval, p.ProbePause, p.ProbeTimeout = 300*time.Millisecond, 450*time.Millisecond, 200*time.Millisecond
@@ -71,9 +70,9 @@ func Wifi() Profile {
 	return p
 }
 
-// ProfileOf returns the profile for an address, which is host or host:port as in
-// Config.Bind. It is "wifi" if the address belongs to a wireless interface, else
-// "wired". An unspecified address stands for the one that New would advertise.
+// ProfileOf returns the profile for an address, given as host or host:port as in Config.Bind. The name is
+// "wifi" if the address belongs to a wireless interface and "wired" otherwise. An unspecified address stands
+// for the one that New would advertise.
 func ProfileOf(bindAddr string) (name string, p Profile) {
 	addr, err := advertised(bindAddr)
 	if err == nil && isWireless(sysfsNet, interfaceOf(addr)) {
@@ -82,7 +81,7 @@ func ProfileOf(bindAddr string) (name string, p Profile) {
 	return "wired", Wired()
 }
 
-// isWireless reads sysfs. On other systems than Linux it returns false.
+// isWireless reports whether sysfs lists i as wireless. It always returns false on systems other than Linux.
 func isWireless(sysfs string, i *net.Interface) bool {
 	if i == nil {
 		return false
@@ -95,7 +94,7 @@ func isWireless(sysfs string, i *net.Interface) bool {
 	return false
 }
 
-// interfaceOf returns the interface that has the address, nil if none has.
+// interfaceOf returns the interface to which addr is assigned, or nil if there is none.
 func interfaceOf(addr netip.Addr) *net.Interface {
 	all, _ := net.Interfaces()
 	for _, i := range all {

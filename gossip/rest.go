@@ -12,27 +12,29 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Probes were half of all packets of an idle site. So a gateway that is idle announces Meta.Resting, and sends heartbeats to
-// the next member by name. While all members rest, they hardly probe. A gateway that misses a heartbeat stops resting, and then
-// all probe at once. So only memberlist declares members dead, and a lost heartbeat costs nothing but packets.
+// Probes would make up half of all packets on an idle site. To avoid that, an idle gateway announces
+// Meta.Resting and sends heartbeats to the next member in name order. While all members are idle, they rarely
+// probe. A gateway that misses a heartbeat leaves idle mode, which makes all members resume probing
+// immediately. As a result, only memberlist ever declares a member dead, and a lost heartbeat costs nothing
+// but a few packets.
 const (
-	busyFor           = 10 * time.Second       // how long members are probed at the full rate after Config.Busy has returned true
-	alertFor          = 2 * time.Second        // the same after a member has stopped resting
-	heartbeatInterval = 375 * time.Millisecond // a failure is noticed as soon as with a probe in each ProbePause
-	restPause         = 30 * time.Second       // between two probes while all members rest; they measure the round trips
+	busyFor           = 10 * time.Second       // how long to probe at the full rate after Config.Busy returns true
+	alertFor          = 2 * time.Second        // the same after a member leaves idle mode
+	heartbeatInterval = 375 * time.Millisecond // detects a failure as quickly as one probe per ProbePause
+	restPause         = 30 * time.Second       // time between probes while all members are idle; these measure round-trip times
 )
 
-// rest is shared by keepResting and memberlist's goroutines.
+// rest is the idle-mode state shared by keepResting and memberlist's goroutines.
 type rest struct {
-	heartbeats chan string // names of their senders
+	heartbeats chan string // sender names of received heartbeats
 
 	mu     sync.Mutex
 	busyAt time.Time     // when Config.Busy last returned true
 	wokeAt time.Time     // when ended was last closed
-	ended  chan struct{} // closed when a member stops resting; nil unless all rest
+	ended  chan struct{} // closed when a member leaves idle mode; nil unless all members are idle
 }
 
-// isAlert reports whether members have to be probed at the full rate.
+// isAlert reports whether members must be probed at the full rate.
 func (m *Membership) isAlert() bool {
 	m.rest.mu.Lock()
 	defer m.rest.mu.Unlock()
@@ -42,7 +44,7 @@ func (m *Membership) isAlert() bool {
 	return time.Since(m.rest.busyAt) <= busyFor || time.Since(m.rest.wokeAt) <= alertFor
 }
 
-// set notes whether all members rest, and reports whether that has changed.
+// set records whether all members are idle, and reports whether that is a change.
 func (r *rest) set(all bool) (isChanged bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -60,8 +62,8 @@ func (r *rest) set(all bool) (isChanged bool) {
 
 // pauseProbes delays memberlist's next probe on an idle gateway.
 //
-// It runs in memberlist's probe goroutine, as part of the callback for an answered probe. After a probe
-// without an answer there is no callback, so the next one follows after ProbeInterval.
+// It runs on memberlist's probe goroutine, as part of the callback for a successful probe. A failed probe has
+// no callback, so the next one follows after ProbeInterval.
 func (m *Membership) pauseProbes() {
 	if m.isAlert() {
 		return
@@ -79,7 +81,7 @@ func (m *Membership) pauseProbes() {
 	}
 }
 
-// keepResting sets Meta.Resting, and sends and expects heartbeats, until ctx ends.
+// keepResting maintains Meta.Resting and sends and monitors heartbeats until ctx is canceled.
 func (m *Membership) keepResting(ctx context.Context, list *memberlist.Memberlist) {
 	if m.config.Busy == nil {
 		return
@@ -98,7 +100,7 @@ func (m *Membership) keepResting(ctx context.Context, list *memberlist.Memberlis
 			return
 		case <-tick.C:
 			isResting := !m.isAlert() && ring.isUsable
-			_ = m.UpdateMeta(func(meta *Meta) { meta.Resting = isResting }) // a Meta without room for it never rests
+			_ = m.UpdateMeta(func(meta *Meta) { meta.Resting = isResting }) // if the flag does not fit in Meta, the gateway never goes idle
 			if to, err := net.ResolveUDPAddr("udp", ring.next.Addr); isResting && err == nil {
 				_ = list.SendBestEffort(&memberlist.Node{Name: ring.next.Name, Addr: to.IP, Port: uint16(to.Port)}, []byte(m.config.Name))
 			}
@@ -120,14 +122,14 @@ func (m *Membership) keepResting(ctx context.Context, list *memberlist.Memberlis
 	}
 }
 
-// ring has the neighbors of a gateway among the members that are present.
+// ring holds a gateway's neighbors in the ring of present members.
 type ring struct {
 	previous, next Member
-	isUsable       bool // there are other members, and UDP reaches them all
+	isUsable       bool // there are other members, and all are reachable over UDP
 	allRest        bool
 }
 
-// ringOf returns the ring of the member self. members are sorted by name.
+// ringOf returns the ring as seen by the member named self. members must be sorted by name.
 func ringOf(members []Member, self string) ring {
 	members = slices.DeleteFunc(members, func(x Member) bool { return !x.State.Present() })
 	i, n := slices.IndexFunc(members, func(x Member) bool { return x.Name == self }), len(members)

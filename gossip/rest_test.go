@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// packets returns the packets that the gateways send in a second.
+// packets returns the total packets per second that the gateways send during span.
 func packets(all []*gateway, span time.Duration) float64 {
 	sent := func() (n int64) {
 		for _, g := range all {
@@ -23,22 +23,22 @@ func packets(all []*gateway, span time.Duration) float64 {
 	return float64(sent()-before) / span.Seconds()
 }
 
-// expectRest checks that all gateways are alive, and that each one rests. Then it waits until the others know that: gossip may
-// miss a gateway, which probes until its next exchange of the full state.
+// expectRest checks that all gateways are alive and idle, and then waits until each knows that about the
+// others. Gossip may miss a gateway, which then keeps probing until its next full state exchange.
 func expectRest(t *testing.T, all []*gateway) {
 	t.Helper()
 	limit := time.Now().Add(2 * all[0].config.Profile.PushPullInterval)
 	for _, g := range all {
 		for _, x := range g.Members() {
 			if x.State != Alive || x.Name == g.config.Name && !x.Meta.Resting {
-				t.Errorf("%s sees %s as %s, resting: %t", g.config.Name, x.Name, x.State, x.Meta.Resting)
+				t.Errorf("%s sees %s as %s, idle: %t", g.config.Name, x.Name, x.State, x.Meta.Resting)
 			}
 		}
 	}
 	for _, g := range all {
 		for !ringOf(g.Members(), g.config.Name).allRest {
 			if time.Now().After(limit) {
-				t.Fatalf("%s does not see all members rest: %+v", g.config.Name, g.Members())
+				t.Fatalf("%s does not see all members as idle: %+v", g.config.Name, g.Members())
 			}
 			time.Sleep(time.Second)
 		}
@@ -56,19 +56,20 @@ func TestPacketsOfIdleSite(t *testing.T) {
 			all = append(all, n.start(t, Config{Name: name, Key: k, Busy: busy.Load, Join: []string{all[0].Addr()}}))
 		}
 		time.Sleep(2 * youngFor)
-		if n := packets(all, time.Minute); n < 25 || n > 31 { // a probe and its answer, of each gateway, in each ProbeInterval
-			t.Errorf("%.1f packets a second while the site is busy, want 25 to 31", n)
+		if n := packets(all, time.Minute); n < 25 || n > 31 { // one probe and its response per gateway per ProbeInterval
+			t.Errorf("%.1f packets per second while the site is busy, want 25 to 31", n)
 		}
 		busy.Store(false)
 		time.Sleep(busyFor + time.Second)
 		expectRest(t, all)
-		if n := packets(all, time.Minute); n > 8.5 { // a heartbeat of each gateway in each heartbeatInterval
-			t.Errorf("%.1f packets a second while the site is idle, want at most 8.5", n)
+		if n := packets(all, time.Minute); n > 8.5 { // one heartbeat per gateway per heartbeatInterval
+			t.Errorf("%.1f packets per second while the site is idle, want at most 8.5", n)
 		}
 	})
 }
 
-// restingSite starts idle gateways, and waits until they rest. Those without Busy never rest.
+// restingSite starts gateways without load and waits until they enter idle mode. Those with a nil Busy never
+// do.
 func restingSite(t *testing.T, n *memoryNetwork, busy ...func() bool) (all []*gateway) {
 	k := newKey(t)
 	for i := range busy {
@@ -84,17 +85,17 @@ func restingSite(t *testing.T, n *memoryNetwork, busy ...func() bool) (all []*ga
 
 func never() bool { return false }
 
-// Silent gateways are declared dead long before the next probe of a resting site is due: neighbors in the ring, a gateway
-// that does not rest, and the one whose heartbeats it ignores.
+// Unresponsive gateways are declared dead long before an idle site's next probe is due. The cases cover
+// neighbors in the ring, a gateway that never goes idle, and the one whose heartbeats that gateway ignores.
 func TestFailureAtRest(t *testing.T) {
 	for name, c := range map[string]struct {
 		busy   []func() bool
 		silent []int
 	}{
-		"one of two":       {[]func() bool{never, never}, []int{1}},
-		"neighbors":        {[]func() bool{never, never, never, never, never}, []int{1, 2}},
-		"one without Busy": {[]func() bool{never, nil, never}, []int{1}},
-		"before that one":  {[]func() bool{never, nil, never}, []int{0}},
+		"one of two":                          {[]func() bool{never, never}, []int{1}},
+		"neighbors":                           {[]func() bool{never, never, never, never, never}, []int{1, 2}},
+		"one without Busy":                    {[]func() bool{never, nil, never}, []int{1}},
+		"predecessor of the one without Busy": {[]func() bool{never, nil, never}, []int{0}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, n *memoryNetwork) {
@@ -115,7 +116,7 @@ func TestFailureAtRest(t *testing.T) {
 	}
 }
 
-// After a lost heartbeat the site rests again.
+// The site returns to idle mode after a lost heartbeat.
 func TestLostHeartbeat(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		all := restingSite(t, n, never, never, never)
@@ -125,12 +126,13 @@ func TestLostHeartbeat(t *testing.T) {
 		time.Sleep(busyFor)
 		expectRest(t, all)
 		if n := packets(all, 20*time.Second); n > 9 {
-			t.Errorf("%.1f packets a second, want at most 9", n)
+			t.Errorf("%.1f packets per second, want at most 9", n)
 		}
 	})
 }
 
-// The mean time until both other gateways declare a silent one dead. A single one may take 1.6 s.
+// Measures the mean time until both other gateways declare an unresponsive one dead. A single run may take
+// 1.6 s.
 func TestFailureDetectionTime(t *testing.T) {
 	for name, c := range map[string]struct {
 		busy bool
@@ -145,7 +147,7 @@ func TestFailureDetectionTime(t *testing.T) {
 			}
 			t.Logf("%s on average", all/times)
 			if all > times*c.most {
-				t.Errorf("a silent gateway was declared dead after %s on average, want at most %s", all/times, c.most)
+				t.Errorf("an unresponsive gateway was declared dead after %s on average, want at most %s", all/times, c.most)
 			}
 		})
 	}
@@ -168,7 +170,7 @@ func detectionTime(t *testing.T, busy bool) time.Duration {
 	return time.Since(began)
 }
 
-// A clean stop does not wait for GossipInterval.
+// A clean shutdown does not wait for GossipInterval.
 func TestLeaveTime(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		all := n.site(t, 3, newKey(t), Wired())

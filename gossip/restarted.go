@@ -11,20 +11,19 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// processMarkLen is the length of a process mark: random bytes that a process adds
-// to its answers to probes.
+// processMarkLen is the length of a process token: random bytes that a process includes in its responses to
+// probes.
 const processMarkLen = 8
 
-// restartDetector detects gateways that restarted so quickly that no probe failed. They
-// still count as alive, so the joiner does not contact them. But they may know no other
-// gateway, if their configured addresses do not answer. So when a member's process mark
-// changes, this gateway joins it again.
+// restartDetector detects gateways that restarted so quickly that no probe failed. They are still considered
+// alive, so the joiner does not contact them, yet they may know no other gateway if their configured
+// addresses are unreachable. This gateway therefore joins a member again whenever its process token changes.
 type restartDetector struct {
 	own       [processMarkLen]byte
 	restarted chan netip.AddrPort // addresses of restarted gateways
 
 	mu   sync.Mutex
-	seen map[string][processMarkLen]byte // last mark of each member, by name
+	seen map[string][processMarkLen]byte // each member's last token, by name
 }
 
 func newRestartDetector() *restartDetector {
@@ -33,7 +32,7 @@ func newRestartDetector() *restartDetector {
 	return p
 }
 
-// setMark stores the mark in a member's answer. It does not block.
+// setMark stores the token from a member's response. It does not block.
 func (r *restartDetector) setMark(name, addr string, mark []byte) {
 	if len(mark) != processMarkLen {
 		return
@@ -50,16 +49,16 @@ func (r *restartDetector) setMark(name, addr string, mark []byte) {
 		select {
 		case r.restarted <- at:
 		default:
-			return // not stored, so the next answer is a change again
+			return // keep the old token, so that the next response counts as a change again
 		}
 	}
 	if !known && len(r.seen) >= 2*metadata.MembersMax {
-		clear(r.seen) // removes former members; the next answers fill it again
+		clear(r.seen) // drops departed members; the next responses repopulate it
 	}
 	r.seen[name] = now
 }
 
-// joinRestarted joins restarted gateways until ctx ends.
+// joinRestarted joins restarted gateways until ctx is canceled.
 func (m *Membership) joinRestarted(ctx context.Context, list *memberlist.Memberlist) {
 	for {
 		select {

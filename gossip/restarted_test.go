@@ -7,8 +7,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// A gateway without configured addresses restarts before a probe fails. The others have to join it, or it stays alone
-// until the next push/pull.
+// A gateway with no configured addresses restarts before any probe fails. The others must join it, or it
+// stays isolated until the next push/pull.
 func TestUnnoticedRestart(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		k, p := newKey(t), Wired()
@@ -16,7 +16,7 @@ func TestUnnoticedRestart(t *testing.T) {
 		all := n.site(t, 3, k, p)
 		a := all[0]
 		for _, g := range all[1:] {
-			await.True(t, func() bool { return g.knowsProcess("a") }, "%s to get the process mark of a", g.config.Name)
+			await.True(t, func() bool { return g.knowsProcess("a") }, "%s to receive the process token of a", g.config.Name)
 		}
 		a.kill()
 		again := n.start(t, Config{Name: "a", Bind: a.Addr(), Key: k, Profile: p})
@@ -25,7 +25,7 @@ func TestUnnoticedRestart(t *testing.T) {
 	})
 }
 
-// knowsProcess reports whether g has the process mark of a member.
+// knowsProcess reports whether g has a member's process token.
 func (g *gateway) knowsProcess(name string) bool {
 	g.restarts.mu.Lock()
 	defer g.restarts.mu.Unlock()
@@ -42,12 +42,12 @@ func TestProcessMarks(t *testing.T) {
 		mark      []byte
 		restarted bool
 	}{
-		{"the first answer", "10.0.0.1:7610", one, false},
+		{"the first response", "10.0.0.1:7610", one, false},
 		{"the same process", "10.0.0.1:7610", one, false},
 		{"another process", "10.0.0.1:7610", other, true},
 		{"the same again", "10.0.0.1:7610", other, false},
-		{"no mark", "10.0.0.1:7610", nil, false},
-		{"invalid mark", "10.0.0.1:7610", []byte("abc"), false},
+		{"no token", "10.0.0.1:7610", nil, false},
+		{"invalid token", "10.0.0.1:7610", []byte("abc"), false},
 		{"no address", "nowhere", one, false},
 		{"the first one again", "10.0.0.2:7610", one, true},
 	} {

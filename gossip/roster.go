@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	// goneMax limits the dead and left members in the roster.
+	// goneMax limits the number of dead and departed members in the roster.
 	goneMax = metadata.MembersMax
-	// conflictsMax and conflictFor limit the number and age of conflicts.
-	// memberlist reports a conflict again with every push/pull, as long as it lasts.
+	// conflictsMax and conflictFor limit the number and age of stored conflicts. memberlist reports a
+	// conflict again on every push/pull for as long as it lasts.
 	conflictsMax = 16
 	conflictFor  = 3 * time.Minute
 )
 
-// roster has the latest state of every member. memberlist calls its methods while it
-// holds its own lock, so they never block on anything but the roster's mutex.
+// roster holds the latest state of every member. memberlist calls its methods while holding its own lock, so
+// they never block on anything but the roster's mutex.
 type roster struct {
 	self string
 
@@ -36,7 +36,7 @@ func newRoster(self Member) *roster {
 	return &roster{self: self.Name, members: map[string]*Member{self.Name: &self}, conflicts: map[string]Conflict{}}
 }
 
-// admits returns an error if a gateway would exceed the number of members.
+// admits returns an error if admitting the named gateway would exceed the member limit.
 func (r *roster) admits(name string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -50,7 +50,7 @@ func (r *roster) admits(name string) error {
 		}
 	}
 	if present >= metadata.MembersMax {
-		return fmt.Errorf("the site has %d gateways already", present)
+		return fmt.Errorf("the site already has %d gateways", present)
 	}
 	return nil
 }
@@ -70,7 +70,7 @@ func (r *roster) alive(name, addr string, meta Meta) {
 	r.watchers.Wake()
 }
 
-// gone records that a member is dead, or has left if it had announced that.
+// gone records that a member is dead, or that it has left if it announced its departure.
 func (r *roster) gone(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -89,7 +89,7 @@ func (r *roster) gone(name string) {
 	}
 }
 
-// reached records whether a member answered a direct probe.
+// reached records whether a member responded to a direct probe.
 func (r *roster) reached(name string, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -105,14 +105,14 @@ func (r *roster) reached(name string, ok bool) {
 	}
 }
 
-// move changes the state of a member. Since stays if the state is the same.
+// move sets a member's state. Since is updated only if the state changes.
 func (r *roster) move(m *Member, to State) {
 	if m.State != to || m.Since.IsZero() {
 		m.State, m.Since = to, time.Now()
 	}
 }
 
-// forgetOldest deletes the member that has been absent for longest, if there are more than goneMax.
+// forgetOldest deletes the longest-absent member if more than goneMax are absent.
 func (r *roster) forgetOldest() {
 	var oldest *Member
 	gone := 0
@@ -142,7 +142,7 @@ func (r *roster) addConflict(name, addr, other string) {
 	r.watchers.Wake()
 }
 
-// listConflicts returns the conflicts of the last conflictFor.
+// listConflicts returns the conflicts seen within the last conflictFor.
 func (r *roster) listConflicts() []Conflict {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -152,7 +152,7 @@ func (r *roster) listConflicts() []Conflict {
 	return list
 }
 
-// list returns copies of all members, by name.
+// list returns copies of all members, sorted by name.
 func (r *roster) list() []Member {
 	r.mu.Lock()
 	list := make([]Member, 0, len(r.members))

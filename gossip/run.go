@@ -14,15 +14,17 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// republishPause is the least time between two updates of Meta.
+// republishPause is the minimum time between two Meta updates.
 const republishPause = 250 * time.Millisecond
 
-// Run takes part in gossip until ctx ends. Then it announces that this gateway
-// leaves, which takes at most LeaveTimeout, and waits for all its goroutines. A
-// Membership can run only once.
+// Run takes part in gossip until ctx is canceled. It then announces that this gateway is leaving, which takes
+// at most LeaveTimeout, waits for all its goroutines, and returns nil.
+//
+// A Membership can run only once. Run returns an error if Run or Close was called before, or if memberlist
+// fails to start or to shut down. There are no sentinel errors.
 func (m *Membership) Run(ctx context.Context) error {
 	if m.ran.Swap(true) {
-		return errors.New("gossip: has run already, or was closed")
+		return errors.New("gossip: already run or closed")
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -58,8 +60,8 @@ func (m *Membership) Run(ctx context.Context) error {
 	return nil
 }
 
-// keepPublished sends this gateway's Meta after each change. It is a goroutine of its
-// own because memberlist's UpdateNode blocks until the new Meta is sent.
+// keepPublished gossips this gateway's Meta after each change. It has its own goroutine because memberlist's
+// UpdateNode blocks until the new Meta has been sent.
 func (m *Membership) keepPublished(ctx context.Context, list *memberlist.Memberlist) {
 	for {
 		select {
@@ -67,7 +69,7 @@ func (m *Membership) keepPublished(ctx context.Context, list *memberlist.Memberl
 			return
 		case <-m.republish:
 		}
-		// After a timeout, the next push/pull has the new Meta.
+		// If this times out, the next push/pull carries the new Meta.
 		_ = m.spread(list, list.UpdateNode, republishPause)
 		if retry.Sleep(ctx, republishPause) != nil {
 			return
@@ -76,13 +78,13 @@ func (m *Membership) keepPublished(ctx context.Context, list *memberlist.Memberl
 }
 
 const (
-	spreadPause  = 10 * time.Millisecond // between two rounds of probes
-	spreadRounds = 2                     // after a state change of another member
+	spreadPause  = 10 * time.Millisecond // time between two bursts of probes
+	spreadRounds = 2                     // bursts sent after another member changes state
 )
 
-// keepSpreading forwards state changes of other members at once. For this it probes some members, because
-// memberlist adds pending changes to each probe. Otherwise memberlist sends them every GossipInterval. That is
-// long, to save CPU on an idle site.
+// keepSpreading forwards other members' state changes immediately. It does so by probing a few members,
+// because memberlist piggybacks pending changes on every probe. Otherwise the changes would wait for the next
+// GossipInterval, which is kept long to save CPU on an idle site.
 func (m *Membership) keepSpreading(ctx context.Context, list *memberlist.Memberlist) {
 	changed, unwatch := m.roster.watchers.Watch()
 	defer unwatch()
@@ -101,8 +103,8 @@ func (m *Membership) keepSpreading(ctx context.Context, list *memberlist.Memberl
 	}
 }
 
-// spread calls announce and probes other members until it returns. announce blocks until a state change of
-// this gateway is sent, and the probes carry it.
+// spread calls announce and probes other members until it returns. announce blocks until this gateway's state
+// change has been sent, and the probes carry that change.
 func (m *Membership) spread(list *memberlist.Memberlist, announce func(time.Duration) error, limit time.Duration) error {
 	done := make(chan error, 1)
 	go func() { done <- announce(limit) }()
@@ -116,7 +118,7 @@ func (m *Membership) spread(list *memberlist.Memberlist, announce func(time.Dura
 	}
 }
 
-// probeSome probes up to GossipNodes members at the same time.
+// probeSome probes up to GossipNodes members concurrently.
 func (m *Membership) probeSome(list *memberlist.Memberlist) {
 	others := m.others()
 	rand.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
@@ -129,11 +131,11 @@ func (m *Membership) probeSome(list *memberlist.Memberlist) {
 	probes.Wait()
 }
 
-// leave announces that this gateway stops. memberlist's own message does not
-// distinguish that from a death, so Meta.Leaving is sent before.
+// leave announces that this gateway is stopping. memberlist's own message does not distinguish that from a
+// failure, so Meta.Leaving is sent first.
 //
-// Leave may only follow when the Meta is sent. Otherwise memberlist would replace the
-// pending Meta by the later message, and the others would take the stop for a death.
+// memberlist's Leave must not be called until the Meta has been sent. Otherwise its message would replace the
+// pending Meta, and the other gateways would mistake the shutdown for a failure.
 func (m *Membership) leave(list *memberlist.Memberlist) {
 	end := time.Now().Add(m.config.Profile.LeaveTimeout)
 	err := m.UpdateMeta(func(meta *Meta) { meta.Leaving = true })
@@ -142,7 +144,7 @@ func (m *Membership) leave(list *memberlist.Memberlist) {
 	}
 	for _, x := range m.Members() {
 		if x.UDPBlocked && x.State.Present() && time.Now().Before(end) {
-			_, _ = list.Join([]string{x.Addr}) // after an error it takes the stop for a death
+			_, _ = list.Join([]string{x.Addr}) // on error, that member sees the shutdown as a failure
 		}
 	}
 	if err == nil {

@@ -19,7 +19,7 @@ import (
 type gateway struct {
 	*Membership
 	t    testing.TB
-	stop func() // ends Run and waits
+	stop func() // cancels Run and waits for it
 }
 
 func newKey(t testing.TB) sitekey.Key {
@@ -31,16 +31,16 @@ func newKey(t testing.TB) sitekey.Key {
 	return k
 }
 
-// inBubble runs a test in virtual time. So a slow machine causes no timeouts.
+// inBubble runs a test in virtual time, so that a slow host can't cause timeouts.
 func inBubble(t *testing.T, test func(t *testing.T, n *memoryNetwork)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(func() { time.Sleep(time.Minute) }) // until the timeouts of memberlist's last probes
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // let memberlist's last probes time out
 		test(t, newMemoryNetwork())
 	})
 }
 
-// start starts a gateway in the network.
+// start starts a gateway on the in-memory network.
 func (n *memoryNetwork) start(t testing.TB, c Config) *gateway {
 	t.Helper()
 	c.network = &memoryHost{memoryNetwork: n}
@@ -91,7 +91,7 @@ func (g *gateway) kill() {
 	}
 }
 
-// sees waits until ok is true for the member, as g sees it. event is for the failure message.
+// sees waits until g's view of the member satisfies ok. event is used in the failure message.
 func (g *gateway) sees(name, event string, ok func(Member) bool) (x Member) {
 	g.t.Helper()
 	condition := func() bool {
@@ -109,8 +109,8 @@ func (g *gateway) seesState(name string, s State) Member {
 	return g.sees(name, s.String(), func(m Member) bool { return m.State == s })
 }
 
-// noFailures is a profile for real sockets. No gateway is declared dead during a test, however slow the machine is.
-// LeaveTimeout is unchanged, since memberlist may wait for it on a slow machine.
+// noFailures returns a profile for real sockets under which no gateway is declared dead, however slow the
+// host is. LeaveTimeout is unchanged, because memberlist may wait it out on a slow host.
 func noFailures() Profile {
 	p := Wired()
 	p.SuspicionMult, p.StreamTimeout = 1000, await.Limit

@@ -17,31 +17,31 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Limits on the memory that anybody on the network can make this gateway use. Packets and
-// connections are authenticated only after they have been read completely.
+// These limits bound the memory that anyone on the network can make this gateway use. Packets and connections
+// are authenticated only after they have been read in full.
 const (
-	packetBytesMax  = 64 << 10  // one packet; most have less than 1400 bytes
-	connBytesMax    = 256 << 10 // read from one connection; the state of a full site has 60 KiB
+	packetBytesMax  = 64 << 10  // per packet; most are under 1400 bytes
+	connBytesMax    = 256 << 10 // read per connection; the state of a maximum-size site is 60 KiB
 	connsMax        = 32        // inbound connections
 	connsPerHostMax = 8
 	acceptPause     = 50 * time.Millisecond
 )
 
-// netTransport implements memberlist.NodeAwareTransport, for packets (UDP) and connections
-// (TCP). Unlike memberlist's own transport it limits the number of connections, does not
-// allocate 64 KiB for every packet, and reports which members it has reached.
+// netTransport implements memberlist.NodeAwareTransport for packets (UDP) and connections (TCP). Unlike
+// memberlist's own transport, it limits the number of connections, does not allocate 64 KiB for every packet,
+// and reports which members it has reached.
 type netTransport struct {
 	network   network
 	udp       packetConn
 	tcp       net.Listener
 	advertise netip.AddrPort
 	paths     *paths
-	// reached is called after each TCP connection to a member, with whether the member has answered.
+	// reached is called after each TCP connection to a member. ok reports whether the member responded.
 	reached func(name string, ok bool)
 
 	packets chan *memberlist.Packet
 	streams chan net.Conn
-	ctx     context.Context // ends with Shutdown
+	ctx     context.Context // canceled by Shutdown
 	cancel  context.CancelFunc
 	loops   sync.WaitGroup
 
@@ -53,7 +53,7 @@ type netTransport struct {
 
 var _ memberlist.NodeAwareTransport = (*netTransport)(nil)
 
-// newTransport binds TCP and UDP to the same port. It reads nothing before start.
+// newTransport binds TCP and UDP to the same port. It reads nothing until start is called.
 func newTransport(n network, bind netip.AddrPort) (*netTransport, error) {
 	t := &netTransport{network: n, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), inbound: map[*limitedConn]netip.Addr{}}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
@@ -80,7 +80,7 @@ func (t *netTransport) Shutdown() error {
 		s.Close()
 	}
 	t.loops.Wait()
-	if errors.Is(err, net.ErrClosed) { // a second time
+	if errors.Is(err, net.ErrClosed) { // already shut down
 		return nil
 	}
 	return err

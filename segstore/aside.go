@@ -13,32 +13,38 @@ import (
 	"cistern/segstore/segment"
 )
 
-// ErrNotEmpty means that a stream can't be removed: it has records.
+// ErrNotEmpty means that a stream cannot be removed because it still holds records.
 var ErrNotEmpty = errors.New("the stream has records")
 
-// partitionFacts are the kinds of facts that are kept about partitions, here and by
-// other packages. The key of one is its kind and the partition.
+// partitionFacts lists the key prefixes of the per-partition state entries written by this and other
+// packages. A full key is the prefix followed by the partition.
 var partitionFacts = []string{startFact, checkpointFact, "drain/", dismissedFact, siteFact}
 
 const (
 	startFact      = "start/"
 	checkpointFact = "replica/"   // see Log.BeforeFree
 	dismissedFact  = "dismissed/" // see Store.DismissLosses
-	siteFact       = "stream/"    // it is dropped when a stream is set aside
+	siteFact       = "stream/"    // dropped when a stream is orphaned
 )
 
-// SetAside orphans a stream: it renames it, with its records and the facts about its partitions. It returns the new name, a
-// metadata.OrphanName. That is durable on return; after an error nothing has changed. The old name is free then: PutStream
-// makes new, empty logs under it. A stream that is orphaned already keeps its name, unless it was adopted by a site.
+// SetAside orphans a stream by renaming it, along with its records and the state entries of its partitions,
+// and returns the new name (a [metadata.OrphanName]). The rename is durable on return; on error, nothing has
+// changed. The old name becomes free, and PutStream creates new, empty logs under it. A stream that is
+// already orphaned keeps its name unless a site has adopted it.
 //
-// A *Log stays valid, and returns the new name. The caller must not hold a lock that an
-// Entry's Admit takes, and no fact about the stream may be written meanwhile.
+// An existing *Log remains valid and reports the new name. The caller must not hold a lock that an Entry's
+// Admit acquires, and must ensure that no state entry for the stream is written during the call.
+//
+// It returns the same errors as [Store.OrphanPartitions].
 func (s *Store) SetAside(stream string) (string, error) { return s.OrphanPartitions(stream, nil) }
 
-// OrphanPartitions is like SetAside for the listed partitions only; nil stands for all. The stream stays, and gets new, empty logs for
-// these partitions. The orphaned stream has empty logs for the others.
+// OrphanPartitions is like SetAside, but orphans only the given partitions (all of them if partitions is
+// nil). The original stream remains and gets new, empty logs for those partitions. The orphaned stream gets
+// empty logs for the others.
 //
-// It returns ErrUnknownStream if there is no such stream or partition, and an error if the store would exceed PartitionsMax.
+// It returns [ErrUnknownStream] if there is no such stream or partition, [ErrClosed] if the store is closing,
+// [ErrFull] or [ErrLatched] if the rename cannot be committed, and an error if the store would exceed
+// PartitionsMax.
 func (s *Store) OrphanPartitions(stream string, partitions []int32) (string, error) {
 	if _, known := s.Stream(stream); known && metadata.IsForeign(stream) && metadata.IsOfGateway(stream) {
 		return stream, nil
@@ -50,8 +56,8 @@ func (s *Store) OrphanPartitions(stream string, partitions []int32) (string, err
 	return name, nil
 }
 
-// orphanName returns an unused name for a stream's orphaned logs, which sorts after those of all earlier orphans. An adopted
-// stream keeps its place in that order.
+// orphanName returns an unused name for a stream's orphaned logs that sorts after the names of all earlier
+// orphans. An adopted stream keeps its position in that order.
 func (s *Store) orphanName(stream string) string {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -75,8 +81,9 @@ func (s *Store) orphanName(stream string) string {
 	}
 }
 
-// PrepareAdoption renames an orphaned stream, as SetAside does, to a new metadata.AdoptedName. It returns that name, or
-// ErrUnknownStream if the store has no such orphaned stream.
+// PrepareAdoption renames an orphaned stream to a new [metadata.AdoptedName], in the same way as SetAside,
+// and returns that name. It returns [ErrUnknownStream] if the store has no such orphaned stream, and
+// [ErrClosed], [ErrFull] or [ErrLatched] if the rename cannot be committed.
 func (s *Store) PrepareAdoption(stream string) (string, error) {
 	number, previous, ok := metadata.ParseOrphanName(stream)
 	name, err := metadata.AdoptedName(number, rand.Uint32(), previous), ErrUnknownStream
@@ -84,12 +91,12 @@ func (s *Store) PrepareAdoption(stream string) (string, error) {
 		err = s.rename(stream, name, nil)
 	}
 	if err != nil {
-		return "", fmt.Errorf("prepare the adoption of stream %q: %w", stream, err)
+		return "", fmt.Errorf("prepare adoption of stream %q: %w", stream, err)
 	}
 	return name, nil
 }
 
-// StreamsByAge returns all streams in the order in which their logs were created here.
+// StreamsByAge returns all streams in the order in which their logs were created in this store.
 func (s *Store) StreamsByAge() []metadata.StreamConfig {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -97,8 +104,9 @@ func (s *Store) StreamsByAge() []metadata.StreamConfig {
 	return slices.SortedFunc(maps.Values(s.streams), func(a, b metadata.StreamConfig) int { return cmp.Compare(firstRef(a), firstRef(b)) })
 }
 
-// Remove removes a stream without records, and the facts about its partitions. That is durable on
-// return. If the stream has records, it returns ErrNotEmpty.
+// Remove durably removes an empty stream and the state entries of its partitions. It returns [ErrNotEmpty] if
+// the stream holds records, [ErrUnknownStream] if it does not exist, and [ErrClosed], [ErrFull] or
+// [ErrLatched] if the removal cannot be committed.
 func (s *Store) Remove(stream string) error {
 	if err := s.rename(stream, "", nil); err != nil {
 		return fmt.Errorf("remove stream %q: %w", stream, err)
@@ -106,10 +114,10 @@ func (s *Store) Remove(stream string) error {
 	return nil
 }
 
-// renaming replaces the record of a stream.
+// renaming describes how a rename replaces a stream's record.
 type renaming struct {
 	old, next *streamRecord
-	rest      *streamRecord // what stays under the old name; nil if all partitions move
+	rest      *streamRecord // what remains under the old name; nil if all partitions move
 }
 
 // results returns the records that replace the old one.
@@ -120,7 +128,7 @@ func (r *renaming) results() []*streamRecord {
 	return []*streamRecord{r.next, r.rest}
 }
 
-// movedFacts returns the keys of the facts about the partitions that move.
+// movedFacts returns the key ranges of the state entries that belong to the partitions being moved.
 func (r *renaming) movedFacts() (keys []span) {
 	for _, kind := range partitionFacts {
 		prefix := kind + r.old.Config.Name + "/"
@@ -137,8 +145,9 @@ func (r *renaming) movedFacts() (keys []span) {
 	return keys
 }
 
-// rename gives a stream another name, or removes it if to is empty, with one commit. If partitions is not nil, only their logs
-// move. It stops all lanes meanwhile, so that no other commit contains half of the change.
+// rename renames a stream in a single commit, or removes it if to is empty. If partitions is not nil, only
+// those logs move. All lanes are locked for the duration so that no other commit can contain half of the
+// change.
 func (s *Store) rename(stream, to string, partitions []int32) error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
@@ -167,7 +176,7 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 			return err
 		}
 	}
-	// If there is no room a new segment begins now, with a snapshot of the old names.
+	// Reserve space first, so that if a new segment has to be started, its snapshot has the old names.
 	l := s.lanes[r.old.lane()]
 	if err := l.reserve(s.state.renameSize(&r), forFacts); err != nil {
 		return err
@@ -186,7 +195,8 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 	return nil
 }
 
-// planSplit divides the old logs: those of partitions go to r.next, the others to r.rest. New logs fill the gaps in both.
+// planSplit divides the old logs between r.next, which gets the given partitions, and r.rest, which gets the
+// others. The gaps in both are filled with new logs.
 func (s *Store) planSplit(r *renaming, partitions []int32) error {
 	if slices.ContainsFunc(partitions, func(p int32) bool { return p < 0 || p >= r.old.Config.Partitions }) {
 		return ErrUnknownStream
@@ -204,8 +214,8 @@ func (s *Store) planSplit(r *renaming, partitions []int32) error {
 	return nil
 }
 
-// swap replaces the records in old by those in next. Its locks keep others from writing facts about the streams while
-// it changes them.
+// swap replaces the stream records in old with those in next. The locks it holds prevent concurrent writes to
+// the streams' state entries while they are being changed.
 func (s *Store) swap(old, next []*streamRecord, facts func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -225,13 +235,13 @@ func (s *Store) swap(old, next []*streamRecord, facts func()) {
 		s.bindStream(rec)
 	}
 	for _, g := range unnamed {
-		if s.logs[g.Partition()] != g { // also the new logs of a split that has failed
+		if s.logs[g.Partition()] != g { // includes the new logs of a failed split
 			g.removed.Store(true)
 		}
 	}
 }
 
-// renameSize returns the most bytes that the commit of r takes.
+// renameSize returns an upper bound on the size of the commit for r, in bytes.
 func (s *State) renameSize(r *renaming) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -247,8 +257,8 @@ func (s *State) renameSize(r *renaming) int {
 	return n + len(r.old.encode())
 }
 
-// rename replaces the old record, and moves or drops the facts about its partitions. It returns the
-// change that makes that durable, and a function that reverts it in memory.
+// rename replaces the old stream record and moves or drops the state entries of its partitions. It returns
+// the change that makes this durable and a function that reverts it in memory.
 func (s *State) rename(r *renaming) (c *change, undo func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

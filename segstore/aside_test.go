@@ -15,18 +15,17 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// asideModel counts the steps of its script.
+// asideModel tracks how far its script got.
 type asideModel struct {
-	begun, aside int // times that the stream was filled, and set aside
-	removing     int // removals that were begun
-	removed      int // removals that were confirmed
+	begun, aside int // number of times the stream was filled, and orphaned
+	removing     int // removals started
+	removed      int // removals completed
 	names        [asideRounds]string
 }
 
 const asideRounds = 3
 
-// script fills stream "a" and sets it aside, several times. Then it empties and removes the
-// streams that were set aside.
+// script fills and orphans stream "a" several times, then empties and removes the orphaned streams.
 func (m *asideModel) script(fsys vfs.FS) error {
 	s, err := Open(asideConfig(fsys))
 	if err != nil {
@@ -68,7 +67,7 @@ func asideConfig(fsys vfs.FS) Config {
 	return c
 }
 
-// fillAside writes ten records and some facts to each of two partitions. Each round has other
+// fillAside writes ten records and some state entries to each of two partitions. Each round uses different
 // leader epochs.
 func fillAside(s *Store, round int) error {
 	if err := s.PutStream(testStream("a", 2)); err != nil {
@@ -83,7 +82,7 @@ func fillAside(s *Store, round int) error {
 		}
 		for i := range 10 {
 			b := makeBatch(&testing.T{}, fmt.Sprintf("%d-%d-%d", round, p, i)+strings.Repeat(" ", 3000))
-			batch.Stamp(b, g.EndOffset(), int32(100-round*10+i/5)) // a new log begins with older epochs
+			batch.Stamp(b, g.EndOffset(), int32(100-round*10+i/5)) // a new log starts with older epochs
 			if _, err := s.Commit(Entry{Log: g, Batch: b, Verbatim: true}); err != nil {
 				return err
 			}
@@ -92,8 +91,8 @@ func fillAside(s *Store, round int) error {
 	return nil
 }
 
-// The power fails before each operation of the script. Every stream that was set aside is
-// then complete under one name, with its facts, and the new stream has none of its records.
+// The power is cut before each operation of the script in turn. Every orphaned stream must then be complete
+// under exactly one name, with its state entries, and the new stream must have none of its records.
 func TestPowerCutWhileSetAside(t *testing.T) {
 	m := &asideModel{}
 	for _, w := range crashStates(t, crashTears[:3], m, m.script) {
@@ -105,8 +104,8 @@ func TestPowerCutWhileSetAside(t *testing.T) {
 	}
 }
 
-// check verifies that each stream has records of one round only, and that the records of each
-// round are in the expected stream.
+// check verifies that each stream holds records from only one round, and that each round's records are in the
+// expected stream.
 func (m *asideModel) check(t *testing.T, s *Store) {
 	where := map[int]string{}
 	for _, c := range s.Streams() {
@@ -130,12 +129,12 @@ func (m *asideModel) check(t *testing.T, s *Store) {
 	}
 	if _, ok := s.Stream("a"); !ok {
 		if err := fillAside(s, 0); err != nil {
-			t.Errorf("fill a new stream of the old name: %v", err)
+			t.Errorf("fill a new stream with the old name: %v", err)
 		}
 	}
 }
 
-// asideRound returns the round of a stream's records, -1 if it has none.
+// asideRound returns the round in which a stream's records were written, or -1 if it has none.
 func asideRound(t *testing.T, s *Store, stream string) int {
 	round := -1
 	for p := range int32(2) {
@@ -163,15 +162,15 @@ func asideRound(t *testing.T, s *Store, stream string) int {
 		for _, kind := range partitionFacts[2:] {
 			fact := s.State().Get(kind + g.Partition().String())
 			if want := !foreign || kind != siteFact; want != (fact != nil) || want && int(fact[0]) != round {
-				t.Errorf("%s%s is %v, the records are of round %d", kind, g.Partition(), fact, round)
+				t.Errorf("%s%s is %v, but the records are from round %d", kind, g.Partition(), fact, round)
 			}
 		}
 	}
 	return round
 }
 
-// A stream is set aside while records are appended and drained. All records are in its log
-// under the new name.
+// A stream is orphaned while records are being appended and drained. All records must end up in its log under
+// the new name.
 func TestSetAsideDuringWrites(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 	s := openStore(t, cfg)
@@ -203,17 +202,17 @@ func TestSetAsideDuringWrites(t *testing.T) {
 			t.Errorf("remove a stream with records: %v, want ErrNotEmpty", err)
 		}
 		if again, err := s.SetAside(name); again != name || err != nil {
-			t.Errorf("set aside %s again: new name %s, error %v; want the same name", name, again, err)
+			t.Errorf("orphan %s again: new name %s, error %v; want the same name", name, again, err)
 		}
 		if _, err := s.SetAside("a"); !errors.Is(err, ErrUnknownStream) {
-			t.Errorf("set aside a missing stream: %v, want ErrUnknownStream", err)
+			t.Errorf("orphan a missing stream: %v, want ErrUnknownStream", err)
 		}
 	}
 	for range 2 {
 		for name, g := range logs {
 			id := metadata.PartitionID{Stream: name}
 			if s.Log(id) == nil || g.Partition() != id || metadata.Origin(name) != "a" {
-				t.Fatalf("the log is of partition %s, want %s", g.Partition(), id)
+				t.Fatalf("the log belongs to partition %s, want %s", g.Partition(), id)
 			}
 			if got := readValues(t, s.Log(id), 0); len(got) != records {
 				t.Errorf("%s has %d records, want %d", id, len(got), records)
@@ -224,8 +223,8 @@ func TestSetAsideDuringWrites(t *testing.T) {
 	s.Close()
 }
 
-// Streams are filled and removed, also across restarts. Their segments are freed, and later logs have
-// none of their records.
+// Streams are repeatedly filled and removed, including across restarts. Their segments must be freed, and
+// later logs must not contain any of their records.
 func TestRemovedStreamsAreFreed(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openStore(t, crashConfig(p))
@@ -252,11 +251,11 @@ func TestRemovedStreamsAreFreed(t *testing.T) {
 		t.Errorf("%d logs are left, want at most 10", n)
 	}
 	if keys := s.State().Keys("start/"); len(keys) > 0 {
-		t.Errorf("got facts %v about removed streams, want none", keys)
+		t.Errorf("got state entries %v for removed streams, want none", keys)
 	}
 }
 
-// splitModel counts the steps of a script that orphans partition 1 of two.
+// splitModel tracks how far a script got that orphans partition 1 of a two-partition stream.
 type splitModel struct{ isFilled, isOrphaned bool }
 
 func (m *splitModel) script(fsys vfs.FS) error {
@@ -277,7 +276,8 @@ func (m *splitModel) script(fsys vfs.FS) error {
 	return err
 }
 
-// The power fails before each operation. Partition 0 stays as it is. The records and facts of partition 1 are under exactly one name.
+// The power is cut before each operation in turn. Partition 0 must be unaffected, and the records and state
+// entries of partition 1 must exist under exactly one name.
 func TestPowerCutWhilePartitionIsOrphaned(t *testing.T) {
 	m := &splitModel{}
 	for _, w := range crashStates(t, crashTears[:3], m, m.script) {
@@ -305,7 +305,7 @@ func TestPowerCutWhilePartitionIsOrphaned(t *testing.T) {
 	}
 }
 
-// Later orphans sort after earlier ones, also after those that were copied from another gateway.
+// Later orphans sort after earlier ones, including those copied from another gateway.
 func TestOrphanNamesSortByAge(t *testing.T) {
 	s := openStore(t, asideConfig(vfstest.NewPowerCut()))
 	defer s.Close()
@@ -323,6 +323,6 @@ func TestOrphanNamesSortByAge(t *testing.T) {
 		t.Errorf("%q are not sorted", names)
 	}
 	if !metadata.IsAdopted(adopted) || metadata.IsAdopted(again) || metadata.Origin(adopted) != "a" {
-		t.Errorf("got %q for adoption and %q after it, want only the first as adopted, both of the stream a", adopted, again)
+		t.Errorf("got %q for adoption and %q after it, want only the first as adopted, both from stream a", adopted, again)
 	}
 }

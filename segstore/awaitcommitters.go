@@ -2,9 +2,9 @@ package segstore
 
 import "context"
 
-// AwaitCommitters returns when the committer of every lane has ended its current commit. It writes
-// nothing, so that a watchdog can call it often. If a flush hangs, AwaitCommitters waits until ctx
-// ends. If the store is closed it returns ErrClosed.
+// AwaitCommitters waits until every lane's committer has finished its current commit. It writes nothing, so a
+// watchdog can call it frequently. If a flush hangs, it blocks until ctx is done and returns the context's
+// cause. It returns [ErrClosed] if the store is closed.
 func (s *Store) AwaitCommitters(ctx context.Context) error {
 	for _, l := range s.lanes {
 		ended := make(chan struct{})

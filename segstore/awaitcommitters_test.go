@@ -23,7 +23,7 @@ func TestAwaitCommitters(t *testing.T) {
 			t.Errorf("three checks wrote %d bytes, want none", now-written)
 		}
 
-		// Done blocks, and with it the committer, as during a flush that hangs.
+		// Blocking in Done blocks the committer, just as a hung flush would.
 		reached, release := make(chan struct{}), make(chan struct{})
 		s.Submit(&Group{Entries: []Entry{{Log: g, Batch: makeBatch(t, "y")}}, Done: func(*Group) { close(reached); <-release }})
 		<-reached

@@ -9,10 +9,10 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Limits of the files and footers that are kept for readers.
+// Limits on the open files and segment indexes cached for readers.
 const (
 	openFilesMax  = 32
-	indexCacheMax = 1 << 20 // bytes, roughly
+	indexCacheMax = 1 << 20 // approximate, in bytes
 )
 
 // fileCache keeps recently read files open.
@@ -28,7 +28,7 @@ type cachedFile struct {
 	vfs.File
 	users int
 	last  int64
-	gone  bool // closed by the last user
+	gone  bool // evicted; the last user closes it
 }
 
 func newFileCache(open func(fileName) (vfs.File, error)) *fileCache {
@@ -87,7 +87,7 @@ func (c *fileCache) evict() {
 	c.drop(oldest)
 }
 
-// drop closes a file.
+// drop removes a file from the cache and closes it once it is no longer in use.
 func (c *fileCache) drop(name fileName) {
 	f := c.files[name]
 	if f == nil {
@@ -99,7 +99,7 @@ func (c *fileCache) drop(name fileName) {
 	}
 }
 
-// forget closes a file that is removed or used again.
+// forget drops a file that is being removed or reused.
 func (c *fileCache) forget(name fileName) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -114,13 +114,13 @@ func (c *fileCache) closeAll() {
 	}
 }
 
-// lruCache keeps the values that were used last, up to about maxBytes. It always keeps the last one.
+// lruCache holds the most recently used values, up to about maxBytes. The most recent value is never evicted.
 type lruCache[K comparable, V any] struct {
 	maxBytes int
 
 	mu    sync.Mutex
 	byKey map[K]*list.Element
-	order list.List // of *lruEntry, last used first
+	order list.List // of *lruEntry, most recently used first
 	bytes int
 }
 
@@ -134,10 +134,10 @@ func newLRUCache[K comparable, V any](maxBytes int) *lruCache[K, V] {
 	return &lruCache[K, V]{maxBytes: maxBytes, byKey: map[K]*list.Element{}}
 }
 
-// get returns a value, which must not be changed, and counts that as a use.
+// get returns a value and marks it as recently used. The caller must not modify it.
 func (c *lruCache[K, V]) get(key K) (V, bool) { return c.find(key, true) }
 
-// peek is like get, but does not keep the value in the cache any longer.
+// peek is like get, but does not mark the value as recently used.
 func (c *lruCache[K, V]) peek(key K) (V, bool) { return c.find(key, false) }
 
 func (c *lruCache[K, V]) find(key K, isUse bool) (value V, ok bool) {
@@ -180,7 +180,7 @@ func (c *lruCache[K, V]) remove(el *list.Element) {
 	c.bytes -= e.bytes
 }
 
-// indexOf returns the index of a sealed segment; it must not be changed.
+// indexOf returns the index of a sealed segment. The caller must not modify it.
 func (s *Store) indexOf(seg *segmentInfo) (segment.Index, error) {
 	if x, ok := s.indexes.get(seg.id); ok {
 		return x, nil
@@ -198,7 +198,7 @@ func (s *Store) cacheIndex(id uint64, x segment.Index) {
 	s.indexes.put(id, x, partitions*128+batches*16)
 }
 
-// readFooter reads a summary, or the whole footer, from the end of a segment's file.
+// readFooter reads the summary, or the whole footer, from the end of a segment file.
 func readFooter(f vfs.File, size int64, whole bool) (segment.Footer, error) {
 	tail := make([]byte, segment.PageSize)
 	if _, err := f.ReadAt(tail, size-int64(len(tail))); err != nil {
@@ -213,7 +213,7 @@ func readFooter(f vfs.File, size int64, whole bool) (segment.Footer, error) {
 		need, parse = t.Size(), segment.ParseFooter
 	}
 	if need > size {
-		return segment.Footer{}, fmt.Errorf("segment footer: %d bytes, the file has %d", need, size)
+		return segment.Footer{}, fmt.Errorf("segment footer needs %d bytes, but the file has only %d", need, size)
 	}
 	if need > int64(len(tail)) {
 		tail = make([]byte, need)

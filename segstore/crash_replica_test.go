@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// logState is the content of a follower's log. Each batch has one record, so that the log
-// can be truncated at every offset.
+// logState is the content of a follower's log. Each batch holds one record, so the log can be truncated at
+// any offset.
 type logState struct {
 	start   int64
 	records []logRecord
@@ -44,7 +44,7 @@ func (l logState) lastEpoch() int32 {
 	return l.records[len(l.records)-1].epoch
 }
 
-// epochs returns the expected leader epochs of the log if it begins at start now.
+// epochs returns the leader epochs expected of the log if it now begins at start.
 func (l logState) epochs(start int64) (want epochCache) {
 	for i, r := range l.records {
 		want.assign(r.epoch, l.start+int64(i))
@@ -52,8 +52,8 @@ func (l logState) epochs(start int64) (want epochCache) {
 	return epochsFrom(want, start)
 }
 
-// epochsFrom returns the epochs of the offsets from start on. The first one begins at start or
-// later, since a log may forget where an epoch began if those records have expired.
+// epochsFrom returns the epochs of the offsets from start onward. The first epoch is clamped to start, since
+// a log may forget where an epoch began once those records have expired.
 func epochsFrom(c epochCache, start int64) epochCache {
 	c = slices.Clone(c)
 	c.advance(start)
@@ -63,8 +63,8 @@ func epochsFrom(c epochCache, start int64) epochCache {
 	return c
 }
 
-// followerModel has the expected logs of a follower, by partition: the confirmed ones, and
-// those that the step under way may lead to.
+// followerModel holds a follower's expected logs by partition: the acknowledged state, and the states that
+// the step in progress may produce.
 type followerModel struct {
 	rng       *rand.Rand
 	confirmed [crashPartitions]logState
@@ -72,7 +72,7 @@ type followerModel struct {
 	drained   [crashPartitions]int64
 	epoch     int32
 
-	intoSealed, restartsUp, restartsDown, olderEpochs int // how often the script did these
+	intoSealed, restartsUp, restartsDown, olderEpochs int // how often the script hit each case
 }
 
 func newFollowerModel(seed uint64) *followerModel {
@@ -81,8 +81,8 @@ func newFollowerModel(seed uint64) *followerModel {
 
 const followerSteps = 28
 
-// script runs a follower: it appends batches of several leaders, truncates and restarts
-// logs, applies retention, and reopens the store.
+// script runs a follower: it appends batches from several leaders, truncates and resets logs, applies
+// retention, and reopens the store.
 func (m *followerModel) script(fsys vfs.FS) error {
 	for range 3 {
 		s, err := Open(crashConfig(fsys))
@@ -138,8 +138,7 @@ func (m *followerModel) run(s *Store) error {
 	return nil
 }
 
-// commit commits entries of partition p. states has the content of the log after each of
-// them.
+// commit commits entries to partition p. states holds the content of the log after each entry.
 func (m *followerModel) commit(s *Store, p int, states []logState, entries ...Entry) error {
 	m.possible[p] = states
 	if _, err := s.Commit(entries...); err != nil {
@@ -157,7 +156,7 @@ func (m *followerModel) append(s *Store, p int) error {
 	for range 1 + m.rng.IntN(4) {
 		epoch := m.epoch
 		if last := now.lastEpoch(); last < epoch && m.rng.IntN(2) == 0 {
-			epoch = max(last, 1) // a batch of an older leader
+			epoch = max(last, 1) // a batch from an older leader
 			m.olderEpochs++
 		}
 		if m.rng.IntN(4) == 0 {
@@ -196,7 +195,7 @@ func (m *followerModel) restart(s *Store, p int) error {
 	if m.rng.IntN(2) == 0 {
 		return m.commit(s, p, []logState{next}, Entry{Log: s.Log(pid(p)), Restart: true, Offset: at})
 	}
-	// The commit also has a batch of the new leader.
+	// Include a batch from the new leader in the same commit.
 	v := fmt.Sprintf("%d-%d-new", p, at)
 	b := makeBatch(&testing.T{}, v)
 	batch.Stamp(b, at, m.epoch)
@@ -204,8 +203,8 @@ func (m *followerModel) restart(s *Store, p int) error {
 		Entry{Log: s.Log(pid(p)), Restart: true, Offset: at}, Entry{Log: s.Log(pid(p)), Batch: b, Verbatim: true})
 }
 
-// check compares a reopened store with the possible logs. The logs that it finds count as
-// confirmed from then on.
+// check compares a reopened store with the possible logs. Whatever it finds is treated as acknowledged from
+// then on.
 func (m *followerModel) check(t *testing.T, s *Store) {
 	t.Helper()
 	if d := s.Damage(); len(d) > 0 || len(s.Unclean()) > 0 {
@@ -240,7 +239,7 @@ func (m *followerModel) check(t *testing.T, s *Store) {
 	}
 }
 
-// offsetRanges returns the offsets of each log.
+// offsetRanges returns the offset range of each log.
 func offsetRanges(states []logState) (out []string) {
 	for _, c := range states {
 		out = append(out, fmt.Sprintf("%d to %d", c.start, c.end()))
@@ -276,9 +275,8 @@ func readLog(t *testing.T, g *Log) (c logState) {
 	return c
 }
 
-// The power fails before each operation of a follower. Its log is then one that it had
-// before, or that the last operation leads to, with its epochs. Further appends, truncations
-// and restarts work on it.
+// The power is cut before each of a follower's operations in turn. Its log, including the epochs, must then
+// match the state before or after the last operation, and further appends, truncations and resets must work.
 func TestPowerCutOnFollower(t *testing.T) {
 	tears := []vfstest.Tear{
 		{Sector: 4096, Unsynced: vfstest.Lost},
@@ -305,8 +303,8 @@ func TestPowerCutOnFollower(t *testing.T) {
 	}
 }
 
-// checkCrashState checks the logs after a power cut. If goesOn is set, the script then runs twice
-// more, each time with a clean stop and another check.
+// checkCrashState checks the logs after a power cut. If goesOn is set, it then runs the script twice more,
+// each time followed by a clean shutdown and another check.
 func checkCrashState(t *testing.T, w crashState[followerModel], goesOn bool) {
 	m := &w.model
 	m.rng = rand.New(rand.NewPCG(uint64(w.n), 8))

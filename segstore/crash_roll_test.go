@@ -12,7 +12,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// tornRoll is a store whose power is cut during a roll. The test selects the unsynced bytes that are lost.
+// tornRoll is a store that loses power during a roll. The test chooses which unsynced bytes are lost.
 type tornRoll struct {
 	t         *testing.T
 	card      *vfstest.PowerCut
@@ -22,7 +22,7 @@ type tornRoll struct {
 
 const (
 	footerPos = SegmentBytesMin - segment.PageSize
-	// largeValue is a size of records that leaves room for small commits at the end of a segment.
+	// largeValue is a record size that leaves space for small commits at the end of a segment.
 	largeValue = 20000
 )
 
@@ -46,7 +46,7 @@ func (r *tornRoll) append(size int) {
 	r.confirmed = append(r.confirmed, v)
 }
 
-// roll appends records until one is in a new segment. It returns the files of both segments.
+// roll appends records until one lands in a new segment, and returns the files of both segments.
 func (r *tornRoll) roll(size int) (sealed, begun string) {
 	l := r.s.Log(pid(0)).lane
 	slot := l.slot
@@ -56,13 +56,13 @@ func (r *tornRoll) roll(size int) (sealed, begun string) {
 	return r.s.pool.path(slot), r.s.pool.path(l.slot)
 }
 
-// cutPower ends the store. The card keeps all writes until the test calls lose.
+// cutPower stops the store abruptly. The disk keeps all writes unless the test calls lose.
 func (r *tornRoll) cutPower() {
 	r.card = r.card.Crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
 	r.s.Close()
 }
 
-// cutRoll cuts the power before the first commit of a new segment is confirmed.
+// cutRoll cuts the power before the first commit of a new segment is acknowledged.
 func (r *tornRoll) cutRoll(size int) (sealed, begun string) {
 	sealed, begun = r.roll(size)
 	r.confirmed = r.confirmed[:len(r.confirmed)-1]
@@ -76,7 +76,7 @@ func (r *tornRoll) lose(path string, from, to int64) {
 	r.write(path, from, make([]byte, to-from))
 }
 
-// restore undoes the writes to a range of a slot since the card was in the state before.
+// restore reverts a range of a slot to its contents in the earlier disk state before.
 func (r *tornRoll) restore(before *vfstest.PowerCut, path string, from, to int64) {
 	r.t.Helper()
 	old := make([]byte, to-from)
@@ -106,12 +106,12 @@ func (r *tornRoll) check() {
 	}
 	g := r.s.Log(pid(0))
 	if got, want := readValues(r.t, g, g.StartOffset()), r.confirmed[g.StartOffset():]; !slices.Equal(got, want) {
-		r.t.Errorf("the log has %d records, want the %d confirmed ones", len(got), len(want))
+		r.t.Errorf("the log has %d records, want the %d acknowledged ones", len(got), len(want))
 	}
 }
 
-// A power cut leaves only the first commit header of a new segment, so the next start can't find its lane. A later start
-// finds the lane, and must not take the file for another segment with the same ID.
+// A power cut leaves only the first commit header of a new segment, so the next Open cannot determine its
+// lane. A later Open can, and must not confuse the file with another segment that has the same ID.
 func TestIDOfTornSegmentIsNotUsedAgain(t *testing.T) {
 	r := newTornRoll(t)
 	sealed, begun := r.cutRoll(100)
@@ -125,8 +125,9 @@ func TestIDOfTornSegmentIsNotUsedAgain(t *testing.T) {
 	r.check()
 }
 
-// A power cut leaves only the header of a new segment, and the lane continues in the segment before it. That segment loses
-// its footer in a second power cut. Its commits don't end at the first number of the torn segment.
+// A power cut leaves only the header of a new segment, and the lane continues in the previous segment, which
+// then loses its footer in a second power cut. Its commits must not be cut off at the torn segment's first
+// sequence number.
 func TestTornSegmentHidesNoCommits(t *testing.T) {
 	r := newTornRoll(t)
 	sealed, begun := r.cutRoll(largeValue)
@@ -135,7 +136,7 @@ func TestTornSegmentHidesNoCommits(t *testing.T) {
 	r.open()
 	r.append(100)
 	if again, next := r.roll(largeValue); again != sealed || next == begun {
-		t.Fatalf("the lane went from %s to %s, want from %s to another file than %s", again, next, sealed, begun)
+		t.Fatalf("the lane went from %s to %s, want from %s to a file other than %s", again, next, sealed, begun)
 	}
 	r.cutPower()
 	r.lose(sealed, footerPos, SegmentBytesMin)
@@ -143,8 +144,9 @@ func TestTornSegmentHidesNoCommits(t *testing.T) {
 	r.check()
 }
 
-// A power cut leaves a new segment in a slot that still has the footer of an expired one. So the next start does not see the
-// ID, and gives it to another segment. A second power cut during a roll into that slot removes only the footer.
+// A power cut leaves a new segment in a slot that still has an expired segment's footer. The next Open
+// therefore misses the new ID and gives it to another segment. A second power cut, during a roll into that
+// slot, erases only the footer.
 func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	r := newTornRoll(t)
 	first, _ := r.roll(100)
@@ -152,7 +154,7 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	if !r.s.freeOldest(0, releasedBelow) {
 		t.Fatal("the first segment was not freed")
 	}
-	// cutRollIntoFirst returns the card as it was before the first commit in that slot.
+	// cutRollIntoFirst returns the disk as it was before the first commit in that slot.
 	cutRollIntoFirst := func() (before *vfstest.PowerCut) {
 		r.card.BeforeEach(func(op string, crash vfstest.Crash) {
 			if l := r.s.Log(pid(0)).lane; before == nil && op == "write "+first && l.pos == 0 && r.s.pool.path(l.slot) == first {
@@ -174,8 +176,8 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	r.check()
 }
 
-// A slow partition keeps a segment, and the segment behind it is freed and overwritten. After a power cut only the footer shows
-// where the commits of the first one end.
+// A slow partition keeps a segment alive while the next segment is freed and overwritten. After a power cut,
+// only the first segment's footer shows where its commits end.
 func TestSegmentOutlivesTheNextOne(t *testing.T) {
 	r := newTornRoll(t)
 	mustAppend(t, r.s.Log(pid(1)), "slow")

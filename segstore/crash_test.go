@@ -17,22 +17,22 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// model has the expected content of a store, and the step that is under way.
+// model holds the expected content of a store and the step in progress.
 type model struct {
-	confirmed [3][]string // by partition, from offset 0
+	confirmed [3][]string // by partition, starting at offset 0
 	drained   [3]int64
-	// The step that is under way. It, or a part of it, may be on flash.
+	// The step in progress, all or part of which may be on disk.
 	trying   [3][]string
-	cuttingP int // partition being truncated, -1
-	cuttingN int // its new end
+	cuttingP int // partition being truncated, or -1
+	cuttingN int // its new end offset
 	state    int // last value of "n" in State
 }
 
 const crashPartitions = 3
 
-// script uses all functions of a journal: small and large batches for several
-// partitions, rolls, truncations, retention, recycling, small facts, a
-// clean stop and a second start. It ends at the first error.
+// script exercises every feature of a journal: small and large batches for several partitions, rolls,
+// truncations, retention, recycling, state entries, a clean shutdown and a second start. It stops at the
+// first error.
 func script(fsys vfs.FS, m *model) (err error) {
 	cfg := crashConfig(fsys)
 	for start := range 2 {
@@ -93,8 +93,8 @@ func (m *model) run(s *Store, start int) error {
 	return nil
 }
 
-// pid returns partition p of the tests: 0 and 1 are of stream a, 2 is of stream b, which
-// has another lane.
+// pid returns test partition p. Partitions 0 and 1 belong to stream a, and 2 belongs to stream b, which is in
+// a different lane.
 func pid(p int) metadata.PartitionID {
 	if p == crashPartitions-1 {
 		return metadata.PartitionID{Stream: "b"}
@@ -122,7 +122,7 @@ func (m *model) append(s *Store, step, size int) error {
 	return nil
 }
 
-// padded returns a number with size digits.
+// padded returns n padded to size digits.
 func padded(n, size int) string {
 	digits := strconv.Itoa(n)
 	return strings.Repeat("0", max(0, size-len(digits))) + digits
@@ -133,13 +133,13 @@ func (m *model) truncate(s *Store, p, to int) error {
 	if _, err := s.Commit(Entry{Log: s.Log(pid(p)), Truncate: true, Offset: int64(to)}); err != nil {
 		return err
 	}
-	m.confirmed[p] = m.confirmed[p][:to:to] // no append may overwrite values that earlier crash states have
+	m.confirmed[p] = m.confirmed[p][:to:to] // later appends must not overwrite values shared with earlier crash states
 	m.drained[p] = min(m.drained[p], int64(to))
 	m.cuttingP = -1
 	return nil
 }
 
-// check opens the store after a power cut, and compares it with the model.
+// check opens the store after a power cut and compares it with the model.
 func (m *model) check(t *testing.T, fsys vfs.FS) {
 	t.Helper()
 	s, err := Open(crashConfig(fsys))
@@ -190,7 +190,7 @@ var crashTears = []vfstest.Tear{
 	{Sector: 512, Unsynced: vfstest.Noisy},
 }
 
-// crashState is the content of a disk after a power cut, and the model of that moment.
+// crashState is the content of a disk after a power cut, along with the model at that moment.
 type crashState[M any] struct {
 	name  string // the next operation, its number, and the index of the tear
 	n     int    // number of the next operation
@@ -202,8 +202,8 @@ func (c *crashState[M]) same(o *crashState[M]) bool {
 	return c.disk.Same(o.disk) && reflect.DeepEqual(c.model, o.model)
 }
 
-// crashStates runs a script, which updates the model. It returns the states that a power cut
-// before each of its operations may leave; with -short a seventh of them.
+// crashStates runs a script that updates the model, and returns the states that a power cut before each of
+// its operations could leave. With -short, it returns one in seven.
 func crashStates[M any](t *testing.T, tears []vfstest.Tear, model *M, script func(vfs.FS) error) (all []crashState[M]) {
 	t.Helper()
 	p, n := vfstest.NewPowerCut(), 0
@@ -229,9 +229,8 @@ func crashStates[M any](t *testing.T, tears []vfstest.Tear, model *M, script fun
 	return all
 }
 
-// The power fails before each file operation of the script. Writes that were not synced
-// are lost, kept or torn, in sectors of 512 bytes or pages of 4 KiB. All confirmed
-// records are there afterwards.
+// The power is cut before each of the script's file operations in turn. Unsynced writes are lost, kept or
+// torn, in 512-byte sectors or 4 KiB pages. All acknowledged records must survive.
 func TestPowerCutAtEveryOperation(t *testing.T) {
 	m := &model{}
 	for _, w := range crashStates(t, crashTears, m, func(fsys vfs.FS) error { return script(fsys, m) }) {
@@ -241,8 +240,8 @@ func TestPowerCutAtEveryOperation(t *testing.T) {
 	}
 }
 
-// The disk loses its power, and the process runs on for a while. It confirms nothing that
-// is not on the disk.
+// The disk loses power while the process keeps running for a while. The store must not acknowledge anything
+// that is not on the disk.
 func TestNothingConfirmedAfterPowerCut(t *testing.T) {
 	step := int64(7)
 	if testing.Short() {
@@ -256,7 +255,7 @@ func TestNothingConfirmedAfterPowerCut(t *testing.T) {
 			return // the script has fewer operations
 		}
 		if !errors.Is(err, vfstest.ErrPowerCut) && !errors.Is(err, ErrLatched) {
-			t.Fatalf("power cut after %d operations: the script returned %v, want ErrPowerCut or ErrLatched", n, err)
+			t.Fatalf("power cut after %d operations: the script returned %v, want ErrPowerCut or ErrFailed", n, err)
 		}
 		after := p.Crash(uint64(n), crashTears[n%int64(len(crashTears))])
 		if !t.Run(fmt.Sprintf("%s/%d", p.CutAt(), n), func(t *testing.T) { m.check(t, after) }) {
@@ -265,7 +264,7 @@ func TestNothingConfirmedAfterPowerCut(t *testing.T) {
 	}
 }
 
-// A control for the tests above: a journal that does not sync loses confirmed records.
+// This is a control for the tests above: a journal that does not sync must lose acknowledged records.
 func TestPowerCutWithoutSyncLosesRecords(t *testing.T) {
 	caught := 0
 	for n := int64(20); n < 200; n += 10 {
@@ -291,7 +290,7 @@ func TestPowerCutWithoutSyncLosesRecords(t *testing.T) {
 	}
 }
 
-// noSync is a file system that does not sync segments, and reports success.
+// noSync is a file system that reports success without syncing segments.
 type noSync struct{ vfs.FS }
 
 func (n noSync) Open(name string) (vfs.File, error) {
@@ -306,7 +305,7 @@ type noSyncFile struct{ vfs.File }
 
 func (noSyncFile) Sync() error { return nil }
 
-// The script for power cuts covers recycling, expiry and small facts.
+// The power cut script must cover recycling, expiry and state entries.
 func TestCrashScriptRecycles(t *testing.T) {
 	p, m := vfstest.NewPowerCut(), &model{}
 	await.NoError(t, script(p, m))

@@ -17,21 +17,21 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// card is a copy of a store's folder, made after Close or while the store was open.
+// card is a copy of a store's directory, taken either after Close or while the store was open.
 type card struct {
 	t       *testing.T
 	dir     string
 	live    []string // segment files in use, oldest first
 	spare   string   // an unused segment file
-	foreign *card    // of another store
-	backup  string   // a copy of the folder with half of the records
-	records int      // that were confirmed
-	late    int      // of these, newer than the witness
+	foreign *card    // belongs to another store
+	backup  string   // a copy of the directory with half of the records
+	records int      // number of acknowledged records
+	late    int      // how many of them are newer than the manifest
 }
 
 const cardPartitions = 3
 
-// newCard fills about ten segments of a store, and returns a copy of its folder.
+// newCard fills about ten segments of a store and returns a copy of its directory.
 func newCard(t *testing.T, closed bool, size int) *card {
 	c := &card{t: t, dir: t.TempDir()}
 	s := openCard(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
@@ -48,7 +48,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 		}
 		entries := make([]Entry, 0, cardPartitions)
 		for p := range cardPartitions {
-			if i%3 > 0 && p > 0 { // some commits have only partition 0
+			if i%3 > 0 && p > 0 { // some commits contain only partition 0
 				continue
 			}
 			values := []string{fmt.Sprintf("%d-%d-", p, i) + padded(i, size), fmt.Sprintf("%d-%d+", p, i) + padded(i, size)}
@@ -117,7 +117,8 @@ func (c *card) swap(a, b string) {
 	await.NoError(c.t, errors.Join(os.Rename(a, a+"x"), os.Rename(b, a), os.Rename(a+"x", b)))
 }
 
-// flip changes one bit in each of several bytes: those from `from` on, or random ones if from is 0.
+// flip flips one bit in each of several bytes, starting at position from, or at random positions if from is
+// 0.
 func (c *card) flip(name string, from, bits int) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	c.change(name, func(b []byte) []byte {
@@ -142,10 +143,10 @@ func (c *card) copyFile(from, to string) {
 
 const (
 	whole   = 1 << 30 // up to the end of a file
-	perFile = 50      // a file has fewer records
+	perFile = 50      // more records than any one file holds
 )
 
-// damages are kinds of damage to the files of a store.
+// damages lists ways of damaging a store's files.
 var damages = []struct {
 	name     string
 	maxLost  int  // records that may be lost
@@ -160,7 +161,7 @@ var damages = []struct {
 	{name: "first and last removed", maxLost: 2 * perFile, damage: func(c *card) { c.remove(c.live[0], c.last()) }},
 	{name: "all but one removed", maxLost: 8 * perFile, damage: func(c *card) { c.remove(append(c.live[:3:3], c.live[4:]...)...) }},
 	{name: "all removed", maxLost: 9 * perFile, damage: func(c *card) { c.remove(c.live...) }},
-	{name: "folder removed", maxLost: 9 * perFile, damage: func(c *card) { os.RemoveAll(filepath.Join(c.dir, "segments")) }},
+	{name: "directory removed", maxLost: 9 * perFile, damage: func(c *card) { os.RemoveAll(filepath.Join(c.dir, "segments")) }},
 	{name: "spare removed", harmless: true, damage: func(c *card) { c.remove(c.spare) }},
 	{name: "first zeroed", maxLost: perFile, damage: func(c *card) { c.fill(c.live[0], 0, 0, whole) }},
 	{name: "middle zeroed", maxLost: perFile, damage: func(c *card) { c.fill(c.live[4], 0, 0, whole) }},
@@ -173,16 +174,16 @@ var damages = []struct {
 	{name: "middle emptied", maxLost: perFile, damage: func(c *card) { c.cut(c.live[4], 0) }},
 	{name: "last emptied", maxLost: perFile, damage: func(c *card) { c.cut(c.last(), 0) }},
 	{name: "spare emptied", damage: func(c *card) { c.cut(c.spare, 0) }},
-	{name: "first cut short", maxLost: perFile / 2, damage: func(c *card) { c.cut(c.live[0], 40<<10) }},
-	{name: "middle cut short", maxLost: perFile / 2, damage: func(c *card) { c.cut(c.live[4], 40<<10+77) }},
-	{name: "last cut short", maxLost: perFile - 2, damage: func(c *card) { c.cut(c.last(), 8<<10) }},
+	{name: "first truncated", maxLost: perFile / 2, damage: func(c *card) { c.cut(c.live[0], 40<<10) }},
+	{name: "middle truncated", maxLost: perFile / 2, damage: func(c *card) { c.cut(c.live[4], 40<<10+77) }},
+	{name: "last truncated", maxLost: perFile - 2, damage: func(c *card) { c.cut(c.last(), 8<<10) }},
 	{name: "two swapped", harmless: true, damage: func(c *card) { c.swap(c.live[2], c.live[5]) }},
 	{name: "last swapped", harmless: true, damage: func(c *card) { c.swap(c.live[2], c.last()) }},
 	{name: "a segment overwritten by another", maxLost: perFile, damage: func(c *card) { c.copyFile(c.live[5], c.live[2]) }},
 	{name: "a segment copied into a spare file", damage: func(c *card) { c.copyFile(c.live[5], c.spare) }},
-	{name: "a segment of another store", maxLost: perFile, damage: func(c *card) { c.copyFile(c.foreign.live[4], c.live[4]) }},
-	{name: "the last segment of another store", maxLost: perFile, damage: func(c *card) { c.copyFile(c.foreign.last(), c.last()) }},
-	{name: "half of the segments from a backup", maxLost: SpareSegments * perFile, damage: func(c *card) { // the backup has the spare files of its time
+	{name: "a segment from another store", maxLost: perFile, damage: func(c *card) { c.copyFile(c.foreign.live[4], c.live[4]) }},
+	{name: "the last segment from another store", maxLost: perFile, damage: func(c *card) { c.copyFile(c.foreign.last(), c.last()) }},
+	{name: "half of the segments from a backup", maxLost: SpareSegments * perFile, damage: func(c *card) { // the backup includes files that were spare at the time
 		for _, name := range c.live {
 			if old := filepath.Join(c.backup, "segments", filepath.Base(name)); exists(old) {
 				c.copyFile(old, name)
@@ -216,8 +217,8 @@ func exists(name string) bool {
 	return err == nil
 }
 
-// open opens the store as a gateway without a site does. lost returns the number of records in
-// Losses, and whether there may be more.
+// open opens the store the way a standalone gateway does. lost returns the number of records in Losses and
+// whether there may be more.
 func (c *card) open() (s *Store, lost func() (records int, more bool)) {
 	s = openCard(c.t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
 	c.t.Cleanup(func() { s.Close() })
@@ -246,13 +247,13 @@ func (c *card) files() map[string]string {
 	return all
 }
 
-// check returns the results of Inspector.Verify: problems, the number of missing records, and the number
-// that earlier starts have found lost. The check must not change any file.
+// check returns the results of Inspector.Verify: the problems, the number of missing records, and the number
+// that earlier runs found lost. It fails the test if Verify modifies any file.
 func (c *card) check() (problems []string, missing, before int) {
 	files := c.files()
 	defer func() {
 		if !maps.Equal(files, c.files()) {
-			c.t.Error("Verify has changed files")
+			c.t.Error("Verify modified files")
 		}
 	}()
 	r := verifyStore(c.t, vfs.OS, c.dir)
@@ -265,7 +266,7 @@ func (c *card) check() (problems []string, missing, before int) {
 	return r.Problems, missing, before
 }
 
-// drain reads the undrained records, and returns their number.
+// drain reads the undrained records and returns how many there were.
 func (c *card) drain(s *Store) (arrived int) {
 	for p := range cardPartitions {
 		g := s.Log(pid(p))
@@ -285,8 +286,8 @@ func (c *card) drain(s *Store) (arrived int) {
 	return arrived
 }
 
-// The files of a gateway without a site are damaged. All readable records are drained, and
-// the missing ones are counted once.
+// The files of a standalone gateway are damaged. All readable records must be drained, and the missing ones
+// counted exactly once.
 func TestDamagedFiles(t *testing.T) {
 	for _, closed := range []bool{true, false} {
 		original := newCard(t, closed, 400)
@@ -302,8 +303,8 @@ func TestDamagedFiles(t *testing.T) {
 	}
 }
 
-// A part of a file reads as zeros or noise. Readable records are drained, and the missing ones
-// are counted, unless they are newer than the witness.
+// Part of a file reads as zeros or noise. The readable records must be drained and the missing ones counted,
+// unless they are newer than the manifest.
 func TestLostRegions(t *testing.T) {
 	const page = 4096
 	regions := []struct {
@@ -316,15 +317,15 @@ func TestLostRegions(t *testing.T) {
 	for _, closed := range []bool{true, false} {
 		original := newCard(t, closed, 400)
 		n := len(original.live)
-		files := map[string]string{"first": original.live[0], "middle": original.live[n/2], "last but one": original.live[n-2], "last": original.last(),
-			"spare": original.spare, "witness": filepath.Join(original.dir, witnessFile)}
+		files := map[string]string{"first": original.live[0], "middle": original.live[n/2], "second to last": original.live[n-2], "last": original.last(),
+			"spare": original.spare, "manifest": filepath.Join(original.dir, witnessFile)}
 		for name, path := range files {
 			for _, r := range regions {
 				for _, with := range []byte{0, 0xa5} {
 					t.Run(fmt.Sprintf("%s of %s reads %#x, closed %v", r.name, name, with, closed), func(t *testing.T) {
 						t.Parallel()
 						c, maxLost := original.copy(t), perFile
-						if name == "spare" || name == "witness" {
+						if name == "spare" || name == "manifest" {
 							maxLost = 0
 						}
 						c.fill(filepath.Join(c.dir, strings.TrimPrefix(path, original.dir)), with, r.from, r.to)
@@ -336,8 +337,8 @@ func TestLostRegions(t *testing.T) {
 	}
 }
 
-// verify opens the damaged store twice, and compares the numbers of drained, missing and lost
-// records. maxLost and harmless are as in damages.
+// verify opens the damaged store twice and compares the numbers of drained, missing and lost records. maxLost
+// and harmless have the same meaning as in damages.
 func (c *card) verify(maxLost int, closed, harmless bool) {
 	t := c.t
 	problems, checked, _ := c.check()
@@ -383,8 +384,8 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 	}
 }
 
-// A folder is copied while the store is written, so that its files are of different moments. Verify
-// finds the same missing records as a start with that copy.
+// A directory is copied while the store is being written, so its files are from different points in time.
+// Verify must find the same missing records as opening the copy does.
 func TestVerifyCopyOfOpenStore(t *testing.T) {
 	dir := t.TempDir()
 	s := openCard(t, Config{Dir: dir, SegmentBytes: SegmentBytesMin})
@@ -415,12 +416,12 @@ func TestVerifyCopyOfOpenStore(t *testing.T) {
 	await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
 	arrived := c.drain(s)
 	if n, _ := lost(); n != missing || len(problems) == 0 || n == 0 || arrived+n != commits {
-		t.Errorf("%d records are drained and %d lost, want %d in all; Verify found %d missing, problems %q", arrived, n, commits, missing, problems)
+		t.Errorf("%d records are drained and %d lost, want %d in total; Verify found %d missing, problems %q", arrived, n, commits, missing, problems)
 	}
 }
 
-// A stream was set aside, and another one removed. Verify reports the missing records of the one that was set
-// aside and of the new stream with its name, and none of the removed one.
+// One stream is orphaned and another removed. Verify must report the missing records of the orphaned stream
+// and of the new stream with its old name, but none for the removed stream.
 func TestVerifyAfterSetAside(t *testing.T) {
 	c := &card{t: t, dir: t.TempDir()}
 	s := openStore(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
@@ -431,7 +432,7 @@ func TestVerifyAfterSetAside(t *testing.T) {
 		for i := range 40 {
 			mustAppend(t, s.Log(pid(0)), padded(i, 400))
 		}
-		if round == 0 { // all of it is drained
+		if round == 0 { // fully drained
 			s.Log(pid(0)).Release(40)
 			mustCommit(t, Entry{Log: s.Log(pid(0)), Restart: true, Offset: 40})
 			await.NoError(t, s.Remove("a"))
@@ -456,7 +457,7 @@ func TestVerifyAfterSetAside(t *testing.T) {
 	}
 }
 
-// Flash loses records that were drained before. They don't count as lost.
+// Records that the disk loses after they were drained do not count as lost.
 func TestDrainedRecordsAreNoLoss(t *testing.T) {
 	original := newCard(t, true, 400)
 	original.foreign = newCard(t, true, 900)
@@ -477,7 +478,7 @@ func TestDrainedRecordsAreNoLoss(t *testing.T) {
 	}
 }
 
-// openCard opens a store that has the partitions of a card.
+// openCard opens a store with the partitions that a disk image has.
 func openCard(t *testing.T, cfg Config) *Store {
 	s := openWithStream(t, cfg, cardPartitions-1)
 	await.NoError(t, s.PutStream(testStream("b", 1)))

@@ -5,33 +5,35 @@ import (
 	"time"
 )
 
-// CommitDelay is a group-commit delay: it predicts how many submissions are about to arrive, so that one commit takes all
-// of them and not only the first. The zero value has no delay before the first commit.
+// CommitDelay implements a group commit delay. It predicts how many submissions are about to arrive so that
+// one commit can include all of them rather than just the first. The zero value does not delay the first
+// commit.
 //
-// As a rule each source has one submission under way, and makes the next shortly after the last was answered. Without a
-// delay the commit of the other sources would have begun by then. The sources would split into two halves that wait for each
-// other's flush: latency and the number of flushes double. So a commit waits a small part of its own duration for the sources
-// that were just answered. A single source never waits.
+// Typically each source has one submission in flight and sends the next shortly after the previous one
+// completes. Without a delay, the commit for the other sources would already have started by then. The
+// sources would split into two halves that wait for each other's flush, doubling both latency and the number
+// of flushes. To avoid this, a commit waits a fraction of its own duration for the sources that have just
+// received a response. A single source never waits.
 type CommitDelay struct {
-	// Min is the delay if the usual share of a commit's duration is shorter. The delay never exceeds that duration.
+	// Min is a lower bound on the delay, although the delay never exceeds the typical duration of a commit.
 	Min time.Duration
 
-	expected int           // submissions
-	until    time.Time     // when the wait for them is over
+	expected int           // number of submissions to wait for
+	until    time.Time     // when to stop waiting for them
 	typical  time.Duration // average duration of a commit
-	skip     int           // commits without a wait
-	backoff  int           // skip after the last wait in which nothing arrived; 0 after another wait
+	skip     int           // number of upcoming commits that will not be delayed
+	backoff  int           // value assigned to skip after the last delay; 0 if anything arrived during it
 }
 
 const (
-	delayShare   = 4 // the delay is this part of a commit's duration
+	delayShare   = 4 // the delay is 1/delayShare of a commit's duration
 	delayMax     = 5 * time.Millisecond
-	delayHistory = 8  // number of commits in the average
+	delayHistory = 8  // number of commits in the moving average
 	delaySkipMax = 64 // commits
 )
 
-// Ended is called after a commit. took is its duration. n is the number of submissions that were in the
-// commit or were queued meanwhile: as many are expected at the next one.
+// Ended records a completed commit and how long it took. n is the number of submissions that were in the
+// commit or were queued while it ran; the next commit expects the same number.
 func (c *CommitDelay) Ended(n int, took time.Duration, now time.Time) {
 	if c.typical == 0 {
 		c.typical = took
@@ -47,7 +49,7 @@ func (c *CommitDelay) Ended(n int, took time.Duration, now time.Time) {
 // Expected returns the number of submissions that the next commit waits for.
 func (c *CommitDelay) Expected() int { return c.expected }
 
-// Wait returns how long to wait for more submissions. n is the number of queued ones.
+// Wait returns how long to wait for more submissions, given that n are already queued.
 func (c *CommitDelay) Wait(n int, now time.Time) time.Duration {
 	if n >= c.expected {
 		return 0
@@ -55,8 +57,9 @@ func (c *CommitDelay) Wait(n int, now time.Time) time.Duration {
 	return max(c.until.Sub(now), 0)
 }
 
-// Waited may be called after a delay, with the number of submissions that arrived during it. If none did, the sources
-// are too slow, and the next commits are not delayed: 1, then 2, 4 and so on.
+// Waited may be called after a delay with the number of submissions that arrived during it. If none arrived,
+// the sources are too slow to be worth waiting for, and the delay is skipped for the next commit, then the
+// next 2, 4 and so on.
 func (c *CommitDelay) Waited(arrived int) {
 	c.backoff = min(max(2*c.backoff, 1), delaySkipMax)
 	if arrived > 0 {
@@ -65,8 +68,9 @@ func (c *CommitDelay) Waited(arrived int) {
 	c.skip = c.backoff
 }
 
-// awaitGroups waits until the expected groups are queued, or the delay is over. On a site the sources are the partitions led
-// here, and a fetcher for each other leader. A gateway on its own has one source, whose groups package ingest delays.
+// awaitGroups waits until the expected number of groups is queued or the delay has elapsed. In a site, the
+// sources are the partitions this gateway leads plus one fetcher for every other leader. A standalone gateway
+// has a single source, whose groups are delayed by package ingest instead.
 func (l *lane) awaitGroups(timer *time.Timer) {
 	first, stopped := l.queued()
 	here, waited := first, false
@@ -94,7 +98,8 @@ func (l *lane) queued() (groups int, stopped bool) {
 	return len(l.queue), l.stopped
 }
 
-// severalSources reports whether groups may come from several sources. That is so if their logs are replicated.
+// severalSources reports whether the groups may come from several sources, which is the case if their logs
+// are replicated.
 func severalSources(groups []*Group) bool {
 	return slices.ContainsFunc(groups, func(g *Group) bool {
 		return len(g.Entries) > 0 && g.Entries[0].Log.replicated.Load()

@@ -16,15 +16,15 @@ func TestCommitDelay(t *testing.T) {
 	const commit = 4 * time.Millisecond
 	for _, c := range []struct {
 		name    string
-		last    int           // records of the last commit
-		waiting int           // records for the next one
+		last    int           // records in the last commit
+		waiting int           // records queued for the next commit
 		later   time.Duration // time since the last commit
 		want    time.Duration
 	}{
 		{"before the first commit", 0, 1, 0, 0},
 		{"a single device", 1, 1, 0, 0},
-		{"half of the records are waiting", 8, 4, 0, commit / delayShare},
-		{"all records are waiting", 8, 8, 0, 0},
+		{"half of the records are queued", 8, 4, 0, commit / delayShare},
+		{"all records are queued", 8, 8, 0, 0},
 		{"more than expected", 8, 9, 0, 0},
 		{"some time has passed", 8, 4, commit / delayShare / 2, commit / delayShare / 2},
 		{"the delay is over", 8, 4, commit, 0},
@@ -44,13 +44,13 @@ func TestCommitDelayAdapts(t *testing.T) {
 	var d CommitDelay
 	start := time.Unix(1000, 0)
 	d.Ended(2, time.Millisecond, start)
-	for range 100 { // the card becomes slow
+	for range 100 { // the disk becomes slow
 		d.Ended(2, time.Second, start)
 	}
 	if got := d.Wait(1, start); got != delayMax {
-		t.Errorf("delay %s with a slow card, want %s", got, delayMax)
+		t.Errorf("delay %s with a slow disk, want %s", got, delayMax)
 	}
-	for range 100 { // the card becomes fast again
+	for range 100 { // the disk becomes fast again
 		d.Ended(2, time.Millisecond, start)
 	}
 	if got := d.Wait(1, start); got > time.Millisecond {
@@ -58,8 +58,8 @@ func TestCommitDelayAdapts(t *testing.T) {
 	}
 }
 
-// Commits take 4 ms, and no group arrives during a delay: the delays become rarer. Then a group
-// arrives during each delay: every commit is delayed.
+// Commits take 4 ms. While no group arrives during the delays, they become less frequent. Once a group
+// arrives during each delay, every commit is delayed.
 func TestDelayBacksOff(t *testing.T) {
 	now := time.Unix(1000, 0)
 	c := CommitDelay{}
@@ -86,18 +86,18 @@ func TestDelayBacksOff(t *testing.T) {
 		c.Waited(1)
 	}
 	if c.Wait(3, now) != 0 || c.Wait(1, now.Add(delayMax)) != 0 {
-		t.Error("a delay with all groups queued, or after its end")
+		t.Error("got a delay although all groups are queued or the delay has elapsed")
 	}
 }
 
-// Two sources submit batches. A commit takes 4 ms; after it the source pauses, and submits its next batch. If
-// the pauses are short, the sources share commits. The reference is a store without replicas, which does not
-// delay commits.
+// Two sources submit batches. A commit takes 4 ms, after which the source pauses and submits its next batch.
+// If the pauses are short, the sources must share commits. The baseline is a store without replicas, which
+// does not delay commits.
 func TestSourcesShareACommit(t *testing.T) {
 	for _, r := range []struct {
 		name          string
 		pause         time.Duration
-		commits, took float64 // at most, relative to the reference
+		commits, took float64 // maximum, relative to the baseline
 	}{
 		{"short pause", 500 * time.Microsecond, 0.55, 0.65},
 		{"long pause", 3 * time.Millisecond, 1, 1.05},
@@ -115,7 +115,7 @@ func TestSourcesShareACommit(t *testing.T) {
 	}
 }
 
-// twoSources commits 50 batches of each source. It returns the number of commits, and their duration.
+// twoSources commits 50 batches from each source and returns the number of commits and the time taken.
 func twoSources(t *testing.T, replicated bool, pause time.Duration) (commits int64, took time.Duration) {
 	s := openStore(t, Config{Dir: t.TempDir(), FS: vfstest.NewSlowCard(vfs.OS), MaxBytes: 64 << 20})
 	defer s.Close()
@@ -126,7 +126,7 @@ func twoSources(t *testing.T, replicated bool, pause time.Duration) (commits int
 			g.Replicate(func() {})
 		}
 	}
-	if _, err := s.Commit(Entry{Log: s.Logs()[0], Batch: makeBatch(t, "first")}); err != nil { // begins the first segment
+	if _, err := s.Commit(Entry{Log: s.Logs()[0], Batch: makeBatch(t, "first")}); err != nil { // starts the first segment
 		t.Fatal(err)
 	}
 	before, began := s.Stats().Commits, time.Now()
@@ -150,7 +150,7 @@ func twoSources(t *testing.T, replicated bool, pause time.Duration) (commits int
 	return s.Stats().Commits - before, time.Since(began)
 }
 
-// A group with a Delay is written with the next group, or when its Delay is over.
+// A group with a Delay is written together with the next group, or when its Delay expires.
 func TestGroupDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := openStore(t, Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: 1 << 20, MaxBytes: 16 << 20})
@@ -174,6 +174,6 @@ func TestGroupDelay(t *testing.T) {
 		check(first, 0, 1)
 		check(second, 0, 1)
 		time.Sleep(15 * time.Millisecond)
-		check(start(20*time.Millisecond), 35*time.Millisecond, 2) // not at the end of the first one's delay
+		check(start(20*time.Millisecond), 35*time.Millisecond, 2) // not when the first group's delay expires
 	})
 }

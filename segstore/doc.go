@@ -1,31 +1,31 @@
-// Package segstore stores records on flash. Each partition has a [Log]; the logs of a lane (a
-// retention priority) share one journal.
+// Package segstore stores records on disk. Each partition has a [Log], and all logs in a lane (a retention
+// priority class) share one journal.
 //
-// [Store.Submit] appends batches. A commit takes the queued batches of all partitions of a lane, with
-// one write and one fdatasync:
+// [Store.Submit] appends batches. A commit writes the queued batches of all partitions in a lane with a
+// single write and a single fdatasync:
 //
 //	Submit ─▶ queue ─▶ lane: encode │ write │ fdatasync ─▶ publish: ends move, readers wake ─▶ Done
 //
-// So twenty partitions that take a small batch each write 1.4 bytes to the device for each byte of
-// payload. With a file for each partition it would be 23.
+// With twenty partitions that each receive a small batch, this writes 1.4 bytes to the device per byte of
+// payload. One file per partition would write 23.
 //
-// Consequences:
+// The rest of the design follows from the shared journal:
 //
-//   - A commit takes a whole page, and a segment is freed only as a whole. So records that stay for long
-//     are repacked: copied to dense, compressed files of their partition. Begin with repack.go.
-//   - A segment file is used again from the front. The segment's ID is in every checksum, so
-//     that data of an earlier use is not taken for newer data.
-//   - Small facts (drain cursors, log starts) go into the padding of
-//     commits. An idle store writes nothing.
-//   - Every segment begins with a snapshot of all small facts and ends with an
-//     index of its batches. Opening reads one page of each sealed segment and
-//     scans the last.
-//   - The first failed write or sync latches the lane. Nothing is confirmed
-//     until the journal's end has been read back from the device.
-//   - Readers get the offsets of records that flash has lost. If another replica has them,
-//     they are fetched from there and stored in patches, which are packed files too.
+//   - A commit occupies at least a whole page, and a segment can only be freed as a whole. Long-lived records
+//     are therefore repacked, that is, copied to dense, compressed per-partition files. See repack.go.
+//   - Segment files are reused by overwriting them from the start. Every checksum is seeded with the segment
+//     ID, so stale data from an earlier use is never mistaken for new data.
+//   - Small state entries (drain cursors, log start offsets) are written into the padding of commits. An idle
+//     store writes nothing.
+//   - Every segment starts with a snapshot of all state entries and ends with an index of its batches.
+//     Opening the store reads one page of each sealed segment and scans only the last segment.
+//   - The first write or sync error puts the lane into a failed state. Nothing is acknowledged until the tail
+//     of the journal has been read back from the device.
+//   - If the disk loses records, readers get an error with the affected offsets. Records that another replica
+//     still has are fetched from it and stored in patches, which are also packed files.
 //
-// README.md has the format, the states after a crash and the assumptions about disks. Subpackages:
-// segment and packed (these files as bytes), batch (Kafka's record batch), vfs (file operations, and their failures
-// in tests), ingest (single records into batches).
+// README.md describes the on-disk format, the possible states after a crash, and the assumptions made about
+// disks. Subpackages segment and packed encode the two file types, batch implements Kafka's record batch
+// format, vfs abstracts file operations so that tests can inject faults, and ingest collects individual
+// records into batches.
 package segstore

@@ -13,7 +13,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// fingerprint returns a hash of the files in a folder, with their modes and times.
+// fingerprint returns a hash of the files in a directory, including their modes and times.
 func fingerprint(t *testing.T, dir string) string {
 	t.Helper()
 	sum := sha256.New()
@@ -37,8 +37,7 @@ func fingerprint(t *testing.T, dir string) string {
 	return fmt.Sprintf("%x", sum.Sum(nil))
 }
 
-// OpenDryRun finds all records, while another process has the store open and when it is closed. It
-// changes no file.
+// OpenDryRun finds all records whether or not another process has the store open, and modifies no files.
 func TestOpenDryRun(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 	s := openWithStream(t, cfg, 3)
@@ -65,7 +64,7 @@ func TestOpenDryRun(t *testing.T) {
 			t.Error(err)
 		}
 		if fingerprint(t, cfg.Dir) != before {
-			t.Errorf("running %v: the folder was changed, want no change", running)
+			t.Errorf("running %v: the directory was changed, want no change", running)
 		}
 	}
 }

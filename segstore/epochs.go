@@ -6,8 +6,8 @@ import (
 	"sort"
 )
 
-// epochCache has the offset at which each leader epoch of a partition begins, like Kafka's
-// leader-epoch checkpoint (KIP-101).
+// epochCache holds the offset at which each leader epoch of a partition starts, like Kafka's leader epoch
+// checkpoint (KIP-101).
 type epochCache []epochStart
 
 type epochStart struct {
@@ -15,7 +15,7 @@ type epochStart struct {
 	Start int64
 }
 
-// last returns the newest epoch, or -1 without epochs.
+// last returns the newest epoch, or -1 if the cache is empty.
 func (c epochCache) last() int32 {
 	if len(c) == 0 {
 		return -1
@@ -40,8 +40,8 @@ func (c epochCache) at(offset int64) int32 {
 	return c[i-1].Epoch
 }
 
-// observe adds the epoch of a batch that was read from the journal. If the epochs from a snapshot
-// contradict it, observe removes them from this offset on. Later calls add them again.
+// observe adds the epoch of a batch read from the journal. If it contradicts the epochs loaded from a
+// snapshot, those are removed from this offset onward, and later calls add them back.
 func (c *epochCache) observe(epoch int32, start int64) {
 	if c.at(start) == epoch {
 		return
@@ -58,16 +58,16 @@ func (c *epochCache) truncate(offset int64) {
 	*c = (*c)[:sort.Search(len(*c), func(i int) bool { return (*c)[i].Start >= offset })]
 }
 
-// advance removes the epochs that ended below the log's start. It keeps the epoch of the record
-// right before the start: it is the last epoch if the log is truncated to its start.
+// advance removes the epochs that ended below the log's start offset. It keeps the epoch of the record just
+// before the start, which becomes the last epoch if the log is truncated to its start.
 func (c *epochCache) advance(start int64) {
 	for len(*c) > 1 && (*c)[1].Start < start {
 		*c = (*c)[1:]
 	}
 }
 
-// endOffset returns the answer to an OffsetForLeaderEpoch request: the largest known epoch up
-// to the given one, and the offset after its last record. end is the log's end.
+// endOffset computes the response to an OffsetForLeaderEpoch request: the largest known epoch that is not
+// greater than the given one, and the offset after its last record. end is the log's end offset.
 func (c epochCache) endOffset(epoch int32, end int64) (int32, int64) {
 	i := sort.Search(len(c), func(i int) bool { return c[i].Epoch > epoch })
 	if i == 0 {
@@ -79,10 +79,10 @@ func (c epochCache) endOffset(epoch int32, end int64) (int32, int64) {
 	return c[i-1].Epoch, end
 }
 
-// epochsMax limits the epochs of a log. If there are more, the oldest are removed.
+// epochsMax limits the number of epochs per log. Beyond that, the oldest are removed.
 const epochsMax = 1000
 
-// encode returns the epochs as uvarints: each epoch and its start, as differences from the previous ones.
+// encode returns each epoch and its start offset as delta-encoded uvarints.
 func (c epochCache) encode() (b []byte) {
 	last := epochStart{}
 	for _, e := range c {
@@ -99,7 +99,7 @@ func decodeEpochs(b []byte) (c epochCache, err error) {
 		epoch, n := binary.Uvarint(b)
 		start, m := binary.Uvarint(b[max(n, 0):])
 		if n <= 0 || m <= 0 || len(c) >= epochsMax {
-			return nil, errors.New("snapshot: leader epochs can't be read")
+			return nil, errors.New("snapshot: malformed leader epochs")
 		}
 		last = epochStart{last.Epoch + int32(epoch), last.Start + int64(start)}
 		c, b = append(c, last), b[n+m:]

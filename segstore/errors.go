@@ -5,61 +5,62 @@ import (
 	"fmt"
 )
 
-// Errors of opening a store.
+// Errors returned when opening a store.
 var (
 	// ErrInUse means that another process has the store open.
 	ErrInUse = errors.New("the store is in use by another process")
 	// ErrForeign means that a file belongs to another store.
 	ErrForeign = errors.New("this segment belongs to another store")
-	// ErrFormat means that a version before 0.9.0, or a newer one, has written the store. Open changes nothing in it.
-	ErrFormat = errors.New("this version can't read its format: let the version that wrote the folder drain or export the records, then begin with an empty folder")
+	// ErrFormat means that the store was written by a version older than 0.9.0 or newer than this one. Open
+	// leaves such a store unmodified.
+	ErrFormat = errors.New("this version can't read its format: drain or export the records with the version that wrote the directory, then start with an empty directory")
 )
 
-// Errors of appending. Nothing was confirmed.
+// Errors returned when appending. The batch was not acknowledged.
 var (
-	// ErrFull means that flash is full, and that no record there may be dropped.
-	ErrFull = errors.New("flash is full: nothing there may be dropped yet")
-	// ErrLatched means that a write or sync failed, and that nothing can be
-	// confirmed until the log's end was read back from the device.
-	ErrLatched = errors.New("the journal is latched after a failed write")
+	// ErrFull means that the disk is full and none of the records on it may be dropped.
+	ErrFull = errors.New("the disk is full and no records can be dropped yet")
+	// ErrLatched means that a write or sync has failed. Nothing can be acknowledged until the tail of the
+	// journal has been read back from the device.
+	ErrLatched = errors.New("the journal has failed after a write error")
 	// ErrClosed means that the store is closing.
 	ErrClosed = errors.New("the store is closed")
-	// ErrTooLarge means that a batch fits no segment.
+	// ErrTooLarge means that a batch does not fit in a segment.
 	ErrTooLarge = errors.New("the batch is larger than a segment can hold")
-	// ErrWrongOffset means that a batch to be kept verbatim does not begin at
-	// the log's end.
+	// ErrWrongOffset means that a verbatim batch does not start at the log's end offset.
 	ErrWrongOffset = errors.New("the batch does not begin at the log's end")
-	// ErrWrongEpoch means that a batch has an unexpected leader epoch, or one
-	// older than the log's last.
+	// ErrWrongEpoch means that a batch has an unexpected leader epoch, or one that is older than the log's
+	// last epoch.
 	ErrWrongEpoch = errors.New("wrong leader epoch")
-	// ErrEpochSpent means that a commit of this leader epoch failed, and that
-	// followers may have fetched it. The gateway can lead the partition again
-	// only in a newer epoch.
-	ErrEpochSpent = errors.New("followers may have a failed commit of this leader epoch: a newer epoch is needed")
+	// ErrEpochSpent means that a commit in this leader epoch failed after followers may already have fetched
+	// it. The gateway needs a newer epoch before it can lead the partition again.
+	ErrEpochSpent = errors.New("followers may have fetched a failed commit in this leader epoch: a newer epoch is needed")
 )
 
-// Errors of patching. Nothing was kept.
+// Errors returned when patching. Nothing was stored.
 var (
-	// ErrForeignBatch means that a batch is not one that this log lost: its
-	// checksum is wrong, or the log does not have its offsets in its leader epoch.
+	// ErrForeignBatch means that a batch is not one that this log lost: either its checksum is wrong, or the
+	// log does not contain its offsets in its leader epoch.
 	ErrForeignBatch = errors.New("the batch is not one that this log lost")
-	// ErrPatchesFull means that the store is full, and that patches already exceed MaxBytes as far as they may.
-	ErrPatchesFull = errors.New("the disk is full, and has lost more than can be patched: replace it")
+	// ErrPatchesFull means that the store is full and patches already exceed MaxBytes by as much as is
+	// allowed.
+	ErrPatchesFull = errors.New("the disk is full and has lost more data than can be patched: replace it")
 )
 
-// ErrOffsetOutOfRange means that the log has no record at an offset, or no longer.
+// ErrOffsetOutOfRange means that the log does not, or no longer, contain an offset.
 var ErrOffsetOutOfRange = errors.New("offset out of range")
 
 // ErrUnknownStream means that no such stream or partition exists.
 var ErrUnknownStream = errors.New("unknown stream or partition")
 
-// CorruptError means that acknowledged records are lost on this disk. An I/O error does not prove that: see UnreadableError.
+// CorruptError means that acknowledged records have been lost on this disk. An I/O error is not proof of that
+// and is reported as an [UnreadableError] instead.
 type CorruptError struct {
 	Stream      string
 	Partition   int32
-	FirstOffset int64 // of the missing records
+	FirstOffset int64 // first missing offset
 	LastOffset  int64
-	File        string // where they should be, in the directory of the segments; "" if no file has them
+	File        string // name of the file in the segment directory that should hold them; "" if there is none
 	Position    int64
 	Cause       error
 }

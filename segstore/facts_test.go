@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// The facts about all partitions take more room than a segment has. Records are still accepted,
-// and no fact is lost, also after restarts.
+// The state entries of all partitions together are larger than a segment. Records must still be accepted, and
+// no entry may be lost, even across restarts.
 func TestManyFacts(t *testing.T) {
 	for _, partitions := range []int{1, 20, 200, 2048} {
 		t.Run(fmt.Sprint(partitions), func(t *testing.T) {
@@ -46,7 +46,7 @@ func TestManyFacts(t *testing.T) {
 					}
 				}
 				if err := appendValue(s, s.Log(p), t, "small"); err != nil {
-					t.Errorf("a small record is refused: %v", err)
+					t.Errorf("a small record was rejected: %v", err)
 				}
 			}
 			if r := s.Opened(); r.Scanned > 1 && partitions <= 20 {
@@ -57,8 +57,8 @@ func TestManyFacts(t *testing.T) {
 	}
 }
 
-// Flash is full of records. Small facts are still stored, and the store hardly grows.
-// When its records have been drained, it accepts new ones.
+// When the disk is full of records, state entries are still stored and the store barely grows. Once the
+// records have been drained, it accepts new ones.
 func TestFactsWhenFull(t *testing.T) {
 	s, _, g := faultyStore(t)
 	n := 0
@@ -70,10 +70,10 @@ func TestFactsWhenFull(t *testing.T) {
 	n--
 	for i := range 200 {
 		if err := s.State().PutSync("cursor", fmt.Append(nil, i)); err != nil {
-			t.Fatalf("fact %d: %v", i, err)
+			t.Fatalf("entry %d: %v", i, err)
 		}
 		if err := appendValue(s, g, t, noise(28000)); !errors.Is(err, ErrFull) {
-			t.Fatalf("a record after fact %d: %v, want ErrFull", i, err)
+			t.Fatalf("a record after entry %d: %v, want ErrFull", i, err)
 		}
 	}
 	if total := s.Stats().TotalBytes; total > s.Stats().MaxBytes+2*SegmentBytesMin {
@@ -92,7 +92,7 @@ func TestFactsWhenFull(t *testing.T) {
 	}
 }
 
-// The file system has no room left. Open still succeeds, with a new incarnation each time.
+// Open succeeds even if the file system is full, with a new incarnation each time.
 func TestOpenWhenFull(t *testing.T) {
 	f := vfstest.NewFaulty(vfs.OS)
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin, FS: f}
@@ -113,7 +113,7 @@ func TestOpenWhenFull(t *testing.T) {
 	}
 }
 
-// While a lane is latched, changes of facts and streams fail, and have no effect.
+// While a lane is in the failed state, changes to state entries and streams fail and have no effect.
 func TestLatchedLaneStoresNoFacts(t *testing.T) {
 	s, f, g := faultyStore(t)
 	f.Inject(vfstest.Rule{Op: vfstest.OpSync, Path: "*.seg", Err: syscall.EIO})
@@ -121,14 +121,14 @@ func TestLatchedLaneStoresNoFacts(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, change := range map[string]func() error{
-		"put a fact":     func() error { return s.State().PutSync("k", []byte("v")) },
-		"add a stream":   func() error { return s.PutStream(testStream("new", 1)) },
-		"add partitions": func() error { return s.PutStream(testStream("a", 4)) },
-		"set aside":      func() error { _, err := s.SetAside("a"); return err },
-		"remove":         func() error { return s.Remove("a") },
+		"put a state entry": func() error { return s.State().PutSync("k", []byte("v")) },
+		"add a stream":      func() error { return s.PutStream(testStream("new", 1)) },
+		"add partitions":    func() error { return s.PutStream(testStream("a", 4)) },
+		"orphan a stream":   func() error { _, err := s.SetAside("a"); return err },
+		"remove":            func() error { return s.Remove("a") },
 	} {
 		if err := change(); !errors.Is(err, ErrLatched) {
-			t.Errorf("%s: %v, want ErrLatched", name, err)
+			t.Errorf("%s: %v, want ErrFailed", name, err)
 		}
 	}
 	check := func() {
@@ -150,8 +150,8 @@ func TestLatchedLaneStoresNoFacts(t *testing.T) {
 	}
 }
 
-// A start writes one page to the journal. After that an idle store writes nothing, nor does a
-// PutStream that changes nothing.
+// Open writes one page to the journal. After that, an idle store writes nothing, and neither does a PutStream
+// that changes nothing.
 func TestIdleStoreWritesNothing(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openStore(t, crashConfig(p))
@@ -160,7 +160,7 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 	s = openStore(t, crashConfig(p))
 	defer s.Close()
 	if n := s.Stats().BytesWritten; n != vfs.PageSize {
-		t.Errorf("a start wrote %d bytes to the journal, want %d", n, vfs.PageSize)
+		t.Errorf("Open wrote %d bytes to the journal, want %d", n, vfs.PageSize)
 	}
 	s.pool.refill(t.Context(), s.spareSlots())
 	s.updateWitness()
@@ -179,13 +179,15 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 	}
 }
 
-// partsModel has the facts that the script has stored and dropped. tried has the fact that is being changed.
+// partsModel tracks the state entries that the script has stored and dropped. tried holds the entry being
+// changed.
 type partsModel struct {
 	kept, tried map[string]int
 	dropped     map[string]bool
 }
 
-// script changes more facts than a snapshot has room for, so that each snapshot is a part. It fills many segments.
+// script changes more state entries than fit in a snapshot, so that every snapshot is partial. It fills many
+// segments.
 func (m *partsModel) script(fsys vfs.FS) error {
 	s, err := Open(crashConfig(fsys))
 	if err != nil {
@@ -197,7 +199,7 @@ func (m *partsModel) script(fsys vfs.FS) error {
 	}
 	for i := range 160 {
 		key, kept, dropped := fmt.Sprintf("f%d", i*7%40), map[string]int{}, map[string]bool{}
-		for k, v := range m.kept { // earlier crash states have the old maps
+		for k, v := range m.kept { // earlier crash states still refer to the old maps
 			kept[k] = v
 		}
 		for k := range m.dropped {
@@ -222,8 +224,8 @@ func (m *partsModel) script(fsys vfs.FS) error {
 	return nil
 }
 
-// The power fails before each operation, while several segments together have a complete snapshot. Each fact has
-// its last durable value, and dropped facts stay dropped.
+// The power is cut before each operation in turn while the snapshot is spread over several segments. Every
+// entry must have its last durable value, and dropped entries must stay dropped.
 func TestPowerCutBetweenParts(t *testing.T) {
 	m := &partsModel{}
 	scanned := 0
@@ -241,7 +243,7 @@ func TestPowerCutBetweenParts(t *testing.T) {
 			}
 			for key := range w.model.dropped {
 				if _, maybe := w.model.tried[key]; s.State().Get(key) != nil && !maybe {
-					t.Errorf("%s was dropped, and exists again", key)
+					t.Errorf("%s was dropped but exists again", key)
 				}
 			}
 		})
@@ -251,7 +253,8 @@ func TestPowerCutBetweenParts(t *testing.T) {
 	}
 }
 
-// A log's start is not durable before the checkpoint of its replica, also if only the start fits the padding of a commit.
+// A log's start offset must not become durable before its replica's checkpoint, even if only the start offset
+// fits in a commit's padding.
 func TestLogStartWaitsForCheckpoint(t *testing.T) {
 	card := vfstest.NewPowerCut()
 	s := openStore(t, crashConfig(card))
@@ -264,7 +267,7 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 		mustAppend(t, g, "x")
 	}
 	s.pool.sleep = func(time.Duration) {}
-	s.pool.refill(t.Context(), s.spareSlots()) // without a spare slot a commit gets more pages for facts
+	s.pool.refill(t.Context(), s.spareSlots()) // without a spare slot, a commit gets extra pages for state entries
 	g.BeforeFree(func(int64) { s.State().Put(key, make([]byte, 2000)) })
 	g.Release(g.EndOffset())
 	s.retain()

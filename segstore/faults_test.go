@@ -14,7 +14,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// faultyStore opens a store with stream "a", on a file system with faults to be injected.
+// faultyStore opens a store with stream "a" on a file system that supports fault injection.
 func faultyStore(t *testing.T) (*Store, *vfstest.Faulty, *Log) {
 	t.Helper()
 	f := vfstest.NewFaulty(vfstest.NewPowerCut())
@@ -24,8 +24,8 @@ func faultyStore(t *testing.T) (*Store, *vfstest.Faulty, *Log) {
 	return s, f, s.Log(metadata.PartitionID{Stream: "a"})
 }
 
-// A write or sync fails once, and would succeed the next time. No record is confirmed until
-// the journal's end was read back. No confirmed record is lost.
+// A write or sync fails once and would succeed if retried. No record may be acknowledged until the journal's
+// tail has been read back, and no acknowledged record may be lost.
 func TestFailedSyncLatches(t *testing.T) {
 	for _, op := range []vfstest.Op{vfstest.OpSync, vfstest.OpWrite} {
 		t.Run(string(op), func(t *testing.T) {
@@ -38,15 +38,15 @@ func TestFailedSyncLatches(t *testing.T) {
 			}
 			f.Inject(vfstest.Rule{Op: op, Path: "*.seg", Fail: 1, Err: syscall.EIO})
 			if err := appendValue(s, g, t, "lost"); !errors.Is(err, ErrLatched) || !errors.Is(err, syscall.EIO) {
-				t.Fatalf("append while a %s fails: %v, want ErrLatched and EIO", op, err)
+				t.Fatalf("append while a %s fails: %v, want ErrFailed and EIO", op, err)
 			}
 			for range 3 {
 				if err := appendValue(s, g, t, "too early"); !errors.Is(err, ErrLatched) {
-					t.Fatalf("append before the log was read back: %v, want ErrLatched", err)
+					t.Fatalf("append before the log was read back: %v, want ErrFailed", err)
 				}
 			}
 			if st := s.Stats(); !st.Latched || !strings.Contains(st.LatchCause, ".seg: ") || g.Condition() != Latched {
-				t.Errorf("condition %v, stats %+v; want latched, with the file as cause", g.Condition(), st)
+				t.Errorf("condition %v, stats %+v; want failed, with the file in the reason", g.Condition(), st)
 			}
 			s.lanes[1].repair()
 			for i := range 5 {
@@ -75,7 +75,7 @@ func TestFailedSyncLatches(t *testing.T) {
 	}
 }
 
-// A card fails all operations. The lane stays latched until the card works again.
+// If a disk fails every operation, the lane stays in the failed state until the disk works again.
 func TestDeadCardStaysLatched(t *testing.T) {
 	s, f, g := faultyStore(t)
 	mustAppend(t, g, "kept")
@@ -84,25 +84,25 @@ func TestDeadCardStaysLatched(t *testing.T) {
 	}
 	for range 3 {
 		if err := appendValue(s, g, t, "no"); !errors.Is(err, ErrLatched) {
-			t.Fatalf("append to a dead card: %v, want ErrLatched", err)
+			t.Fatalf("append to a dead disk: %v, want ErrFailed", err)
 		}
 		s.lanes[1].repair()
 	}
 	if _, err := g.Read(0, nil, 100); err == nil {
-		t.Error("read from a dead card: no error")
+		t.Error("read from a dead disk: no error")
 	}
 	f.Clear()
 	s.lanes[1].repair()
 	if err := appendValue(s, g, t, "again"); err != nil {
-		t.Fatalf("append after the card came back: %v", err)
+		t.Fatalf("append after the disk came back: %v", err)
 	}
 	if got := readValues(t, g, 0); fmt.Sprint(got) != "[kept again]" {
 		t.Errorf("read %v, want kept and again", got)
 	}
 }
 
-// The disk fails every commit for a while, so each repair takes another slot. Afterwards the store has all its space again,
-// and a power cut loses nothing.
+// The disk fails every commit for a while, so each repair takes another slot. Afterward the store must get
+// all its space back, and a power cut must lose nothing.
 func TestFailedCommitsCostNoSpace(t *testing.T) {
 	capacity := func(t *testing.T, failures int, rules ...vfstest.Rule) int {
 		disk := vfstest.NewPowerCut()
@@ -118,7 +118,7 @@ func TestFailedCommitsCostNoSpace(t *testing.T) {
 		}
 		for range failures {
 			if err := appendValue(s, g, t, "lost"); !errors.Is(err, ErrLatched) {
-				t.Fatalf("append to a failing disk: %v, want ErrLatched", err)
+				t.Fatalf("append to a failing disk: %v, want ErrFailed", err)
 			}
 			g.lane.repair()
 		}
@@ -141,15 +141,16 @@ func TestFailedCommitsCostNoSpace(t *testing.T) {
 		"full file system": {{Op: vfstest.OpWrite, Path: "*.tmp", Err: syscall.ENOSPC}, {Op: vfstest.OpSync, Path: "*.seg"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := capacity(t, 50, rules...); got < whole*2/3 { // the segment of the first failure stays almost empty
-				t.Errorf("the store takes %d records after the failures, and %d without", got, whole)
+			if got := capacity(t, 50, rules...); got < whole*2/3 { // the segment with the first failure stays almost empty
+				t.Errorf("the store holds %d records after the failures, and %d without", got, whole)
 			}
 		})
 	}
 }
 
-// One lane lists the live segments while the first commits of another fail. The IDs of those segments are in no file. If
-// they were used again after a restart, the list would prove that the new segments have expired.
+// One lane lists the live segments while another lane's first commits fail, so the IDs of those segments are
+// not in any file. If they were reused after a restart, the list would imply that the new segments have
+// expired.
 func TestListedSegmentIDsAreNotUsedAgain(t *testing.T) {
 	disk := vfstest.NewPowerCut()
 	f := vfstest.NewFaulty(disk)
@@ -166,12 +167,12 @@ func TestListedSegmentIDsAreNotUsedAgain(t *testing.T) {
 	for range 3 {
 		f.Inject(vfstest.Rule{Op: vfstest.OpWrite, Path: "*.seg"})
 		if err := appendValue(s, a, t, "lost"); !errors.Is(err, ErrLatched) {
-			t.Fatalf("append to a failing disk: %v, want ErrLatched", err)
+			t.Fatalf("append to a failing disk: %v, want ErrFailed", err)
 		}
 		f.Clear()
 		a.lane.repair()
 	}
-	s.pool.freePack(fileName{1, ".pack"}, 0, func() {}) // it waits for a list
+	s.pool.freePack(fileName{1, ".pack"}, 0, func() {}) // waits for a list of live segments
 	b.lane.work.Lock()
 	await.NoError(t, b.lane.listLive())
 	b.lane.work.Unlock()
@@ -188,8 +189,8 @@ func TestListedSegmentIDsAreNotUsedAgain(t *testing.T) {
 	}
 }
 
-// There is no room left, at the configured limit or on the disk. Appends are refused, and no
-// record is lost. When records were drained, their room is used again.
+// When space runs out, at the configured limit or on the disk, appends are rejected and no record is lost.
+// Once records are drained, their space is reused.
 func TestFullDisk(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -248,8 +249,8 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// Flash is full, and a stream may drop its oldest records. Dropped records are counted, over
-// restarts too. Lanes of a higher priority get their room.
+// The disk is full and a stream may drop its oldest records. Dropped records are counted, even across
+// restarts, and higher-priority lanes get their space.
 func TestDropOldestCountsEveryRecord(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openStore(t, crashConfig(p))
@@ -288,8 +289,7 @@ func TestDropOldestCountsEveryRecord(t *testing.T) {
 	}
 }
 
-// A batch is damaged on flash. The reader gets an error with the offsets of its records, and
-// all other records.
+// When a batch is damaged on disk, the reader gets an error with its offsets and can read all other records.
 func TestDamagedBatchIsReported(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 	s := openWithStream(t, cfg, 1)
@@ -326,8 +326,8 @@ func TestDamagedBatchIsReported(t *testing.T) {
 	}
 }
 
-// Flash loses the header page of the newest segment, or header and footer of an older one.
-// The first commit has the same numbers, so that all records can be read.
+// The disk loses the header page of the newest segment, or both header and footer of an older one. The first
+// commit carries the same information, so all records remain readable.
 func TestLostHeader(t *testing.T) {
 	for _, newest := range []bool{true, false} {
 		cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
@@ -351,8 +351,8 @@ func TestLostHeader(t *testing.T) {
 	}
 }
 
-// Flash loses the first commit of the newest segment, which has the snapshot. The snapshot of the
-// segment before replaces it, so that no record is lost.
+// The disk loses the newest segment's first commit, which holds the snapshot. The previous segment's snapshot
+// is used instead, so no record is lost.
 func TestLostSnapshot(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 	s := openWithStream(t, cfg, 3)
@@ -400,7 +400,7 @@ func TestLostSnapshot(t *testing.T) {
 	}
 }
 
-// A segment has batches of an unknown partition. It is never freed.
+// A segment with batches from an unknown partition is never freed.
 func TestUnknownPartitionIsKept(t *testing.T) {
 	s, _, g := faultyStore(t)
 	for i := range 20 {
@@ -432,7 +432,7 @@ func TestPartitionsAreLimited(t *testing.T) {
 	}
 }
 
-// A fact that exceeds the limits is refused, and the old value stays.
+// A state entry that exceeds the limits is rejected, and the old value is kept.
 func TestStateLimits(t *testing.T) {
 	s, _, _ := faultyStore(t)
 	s.State().Put("k", []byte("v"))

@@ -10,35 +10,36 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Format is the number of the format of a whole data folder: journal, tables, raft.db, settings and all other files. The
-// witness has it. README.md has the rules for raising it.
+// Format is the version of the on-disk format of the whole data directory: journal, tables, raft.db, site
+// config and all other files. It is stored in the manifest. See README.md for the rules on incrementing it.
 const Format = 3
 
 // formatMin is the oldest format that this version reads.
 const formatMin = 1
 
-// FormatError means that a data folder has a format that this version can't read. It matches ErrFormat.
+// FormatError means that this version cannot read the format of a data directory. It matches [ErrFormat].
 type FormatError struct {
-	Format int    // of the folder
-	Writer string // the version that has used the folder last; "" if it is not known
+	Format int    // format of the directory
+	Writer string // version that last used the directory; "" if unknown
 }
 
 func (e *FormatError) Error() string {
-	text := fmt.Sprintf("this version can't read data of format %d (its own is %d)", e.Format, Format)
+	text := fmt.Sprintf("this version can't read data of format %d (it writes format %d)", e.Format, Format)
 	if e.Writer == "" {
-		return text + ": the version that wrote the folder can open it"
+		return text + ": the version that wrote the directory can open it"
 	}
-	return fmt.Sprintf("%s: Cistern %.80s wrote the folder, and can open it", text, e.Writer)
+	return fmt.Sprintf("%s: Cistern %.80s wrote the directory and can open it", text, e.Writer)
 }
 
-// Is makes errors.Is true for ErrFormat.
+// Is reports whether target is [ErrFormat], for use by [errors.Is].
 func (e *FormatError) Is(target error) bool { return target == ErrFormat }
 
-// CheckFormat returns an error that matches ErrFormat if this version can't read the data folder dir: a *FormatError if the
-// witness has another format. It changes nothing. A folder that is new or can't be read is no error: Open reports it.
+// CheckFormat returns an error matching [ErrFormat] if this version cannot read the data directory dir. If
+// the manifest records an unsupported format, the error is a [*FormatError]. CheckFormat modifies nothing. A
+// new or unreadable directory is not an error here; that is left for Open to report.
 func CheckFormat(dir string) error { return checkFormat(vfs.OS, dir) }
 
-// Exists reports whether a store was opened in a folder before.
+// Exists reports whether a store has ever been opened in dir.
 func Exists(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, witnessFile))
 	return err == nil
@@ -55,14 +56,15 @@ func checkFormat(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// checkOldFiles returns ErrFormat for the files of versions before 0.9.0, whose witness looks like that of 0.9.0. They have state
-// and records that the journal lacks, so ignoring them would lose data. Open reports a directory that can't be read.
+// checkOldFiles returns ErrFormat if it finds files from a version before 0.9.0, whose manifest is
+// indistinguishable from that of 0.9.0. These files hold state and records that are not in the journal, so
+// ignoring them would lose data. An unreadable directory is left for Open to report.
 func checkOldFiles(fsys vfs.FS, dir string) error {
 	if names, _ := fsys.List(dir); slices.Contains(names, "meta.db") {
 		return fmt.Errorf("meta.db: %w", ErrFormat)
 	}
 	if names, _ := fsys.List(filepath.Join(dir, "quarantine")); len(names) > 0 {
-		return fmt.Errorf("quarantine/%s: %w; or move the directory quarantine away, to discard its rejected records", names[0], ErrFormat)
+		return fmt.Errorf("quarantine/%s: %w; alternatively, move the quarantine/ directory away to discard the rejected records in it", names[0], ErrFormat)
 	}
 	return nil
 }

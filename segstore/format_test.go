@@ -15,7 +15,7 @@ import (
 	"cistern/segstore/segment"
 )
 
-// readFolder returns the content of each file below dir.
+// readFolder returns the content of each file under dir.
 func readFolder(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := map[string]string{}
@@ -31,7 +31,7 @@ func readFolder(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-// A store with data in the format of another version is refused, and no byte of it changes.
+// A store with data in another version's format is rejected and left completely unmodified.
 func TestOtherFormatsAreRefused(t *testing.T) {
 	array := func(fields ...any) []byte {
 		b, _ := msgpack.Marshal(fields)
@@ -73,13 +73,14 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 				t.Errorf("check: got %v, want ErrFormat", err)
 			}
 			if !maps.Equal(before, readFolder(t, cfg.Dir)) {
-				t.Error("Open has changed the folder")
+				t.Error("Open modified the directory")
 			}
 		})
 	}
 }
 
-// The witness names the last version that has opened the store. A command without a version keeps the name.
+// The manifest names the last version that opened the store. A command with no version leaves the name
+// unchanged.
 func TestWitnessNamesTheWriter(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 	for _, step := range []struct{ version, want string }{{"", ""}, {"0.9.0", "0.9.0"}, {"0.10.0", "0.10.0"}, {"", "0.10.0"}, {"0.9.0", "0.9.0"}} {
@@ -92,7 +93,8 @@ func TestWitnessNamesTheWriter(t *testing.T) {
 	}
 }
 
-// One half of the witness with another format is enough: a power cut may follow the first write of a new version.
+// A different format in just one half of the manifest is enough, since a new version's first write may be
+// followed by a power cut.
 func TestOtherFormatInWitness(t *testing.T) {
 	for _, format := range []int{formatMin - 1, Format + 1} {
 		for half := range int64(2) {
@@ -109,7 +111,7 @@ func TestOtherFormatInWitness(t *testing.T) {
 				}
 			}
 			if !maps.Equal(before, readFolder(t, cfg.Dir)) {
-				t.Errorf("format %d in half %d: the folder has changed", format, half)
+				t.Errorf("format %d in half %d: the directory was modified", format, half)
 			}
 		}
 	}

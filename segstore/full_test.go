@@ -13,19 +13,19 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// fullStore is a small store with one stream for each lane of the test. All batches have the same size, and so
-// have the commits.
+// fullStore is a small store with one stream for each lane under test. All batches are the same size, and so
+// are all commits.
 type fullStore struct {
 	*Store
 	t                      *testing.T
 	disk                   *vfstest.Faulty
-	slots                  int // segments that the disk has room for
+	slots                  int // number of segments that fit on the disk
 	batchBytes, valueBytes int
-	facts                  int // number of the next fact
+	facts                  int // number of the next state entry
 }
 
-// newFullStore opens a store with a limit for its segments. The disk has room for slots segments. A commit has
-// size bytes.
+// newFullStore opens a store limited to limit segments, on a disk with space for slots segments. Each commit
+// is size bytes.
 func newFullStore(t *testing.T, lanes []string, slots, limit, size int, change func(*metadata.StreamConfig)) *fullStore {
 	f := &fullStore{t: t, slots: slots, disk: vfstest.NewFaulty(vfstest.NewPowerCut())}
 	f.Store = openStore(t, Config{Dir: "store", FS: f.disk, SegmentBytes: SegmentBytesMin, MaxBytes: int64(limit) * SegmentBytesMin})
@@ -58,7 +58,7 @@ func (f *fullStore) append() error {
 	return nil
 }
 
-// fill appends until the store is full, and returns the number of batches.
+// fill appends until the store is full and returns the number of batches.
 func (f *fullStore) fill() (n int) {
 	for f.append() == nil {
 		n++
@@ -66,7 +66,7 @@ func (f *fullStore) fill() (n int) {
 	return n
 }
 
-// saveFacts writes facts until they have filled a segment.
+// saveFacts writes state entries until they have filled a segment.
 func (f *fullStore) saveFacts() {
 	f.t.Helper()
 	for before := f.lastID(); f.lastID() < before+2; f.facts++ {
@@ -79,31 +79,31 @@ func (f *fullStore) saveFacts() {
 	}
 }
 
-// Small facts have taken the last free slots of a full store. When segments are freed, the store accepts records at
-// once. This holds for commits of every size, since facts go into their padding.
+// State entries have used up the last free slots of a full store. As soon as segments are freed, the store
+// must accept records again. Commits of every size are tested, because state entries go into their padding.
 func TestFreedRoomIsUsed(t *testing.T) {
 	policies := map[string]func(*metadata.StreamConfig){
-		"refuse":      func(*metadata.StreamConfig) {},
+		"reject":      func(*metadata.StreamConfig) {},
 		"drop oldest": func(c *metadata.StreamConfig) { c.WhenFull = metadata.DropOldest },
 		"retention":   func(c *metadata.StreamConfig) { c.RetentionBytes = 1 },
 	}
 	step := 1
-	if testing.Short() { // with the race detector all sizes take minutes
+	if testing.Short() { // testing all sizes takes minutes under the race detector
 		step = 11
 	}
 	for policy, change := range policies {
 		for _, slots := range []int{4, 9, 16} {
 			lanes := metadata.Lanes[1:2]
-			if slots == 9 && policy != "drop oldest" { // a lane gives no room to one of a lower priority
+			if slots == 9 && policy != "drop oldest" { // a lane never gives up space to a lower-priority one
 				lanes = metadata.Lanes
 			}
-			for _, limit := range []int{slots, 4 * slots} { // the file system may refuse before the store's limit
+			for _, limit := range []int{slots, 4 * slots} { // the file system may fill up before the store's limit is reached
 				t.Run(fmt.Sprint(policy, ", slots ", slots, " of ", limit), func(t *testing.T) {
 					t.Parallel()
 					for pages := 1; pages <= 12; pages += step {
 						for _, padding := range []int{0, 200} {
 							f := newFullStore(t, lanes, slots, limit, pages*segment.PageSize-padding, change)
-							f.useFreedRoom(fmt.Sprint(pages, " pages less ", padding), policy == "drop oldest")
+							f.useFreedRoom(fmt.Sprint(pages, " pages minus ", padding), policy == "drop oldest")
 							f.Close()
 						}
 					}
@@ -113,7 +113,8 @@ func TestFreedRoomIsUsed(t *testing.T) {
 	}
 }
 
-// useFreedRoom fills the store with records and facts, frees segments, and appends again, three times.
+// useFreedRoom fills the store with records and state entries, frees segments and appends again, three times
+// over.
 func (f *fullStore) useFreedRoom(name string, drops bool) {
 	for f.Stats().TotalBytes < int64(f.slots)*SegmentBytesMin && f.append() == nil {
 	}
@@ -146,8 +147,9 @@ func (f *fullStore) useFreedRoom(name string, drops bool) {
 	}
 }
 
-// A store at its limit has only drained records, and a pack has left it one spare slot. One lane takes that slot just before
-// the other needs one. The other lane's batch is accepted, however full its segment is.
+// A store at its limit holds only drained records, and a pack has left it with one spare slot. One lane takes
+// that slot just before the other needs it. The other lane's batch must be accepted no matter how full its
+// segment is.
 func TestLanesCompeteForLastSpareSlot(t *testing.T) {
 	const slots, batchesPerSegment = 12, SegmentBytesMin / segment.PageSize
 	for level := range batchesPerSegment {
@@ -176,7 +178,7 @@ func (f *fullStore) appendDrained(g *Log) {
 	g.Release(g.EndOffset())
 }
 
-// leaveOneSpareSlot takes all the space that a pack can get.
+// leaveOneSpareSlot uses up all the space available to packs.
 func (f *fullStore) leaveOneSpareSlot() {
 	f.t.Helper()
 	for f.deleteSlot(1) {
@@ -184,7 +186,8 @@ func (f *fullStore) leaveOneSpareSlot() {
 	await.NoError(f.t, f.allocate(f.pool.maxBytes-f.Stats().TotalBytes, false))
 }
 
-// beginEmptySegment makes a log's lane take a slot for a batch that is then rejected, so that nothing is written there yet.
+// beginEmptySegment makes a log's lane take a slot for a batch that is then rejected, leaving the segment
+// unwritten.
 func (f *fullStore) beginEmptySegment(g *Log) {
 	f.t.Helper()
 	rejected := errors.New("rejected")
@@ -201,8 +204,8 @@ func (f *fullStore) beginEmptySegment(g *Log) {
 	}
 }
 
-// A state entry takes the last spare slot, and the records of the same group commit fill its segment. They leave room for the list
-// that makes the slots which they have freed usable.
+// A state entry takes the last spare slot, and records in the same group commit fill that segment. They must
+// leave space for the list of live segments, which makes the slots they freed usable.
 func TestFirstCommitLeavesRoomForList(t *testing.T) {
 	const slots, batchesPerSegment = 16, SegmentBytesMin / segment.PageSize
 	for batches := batchesPerSegment / 2; batches <= batchesPerSegment; batches++ {

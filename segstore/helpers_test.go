@@ -20,7 +20,7 @@ func openStore(t testing.TB, cfg Config) *Store {
 	return s
 }
 
-// openWithStream opens a store that has the stream "a".
+// openWithStream opens a store with a stream named "a".
 func openWithStream(t testing.TB, cfg Config, partitions int32) *Store {
 	t.Helper()
 	s := openStore(t, cfg)
@@ -34,7 +34,7 @@ func reopen(t testing.TB, s *Store) *Store {
 	return openStore(t, s.cfg)
 }
 
-// verbatim returns an entry with a batch that a leader has stamped.
+// verbatim returns an entry with a batch already stamped by a leader.
 func verbatim(g *Log, offset int64, epoch int32, b []byte) Entry {
 	batch.Stamp(b, offset, epoch)
 	return Entry{Log: g, Batch: b, Verbatim: true}
@@ -58,7 +58,7 @@ func mustPatch(t testing.TB, g *Log, batches []byte) {
 	await.NoError(t, err)
 }
 
-// verifyStore returns the report about a closed store.
+// verifyStore verifies a closed store and returns the report.
 func verifyStore(t testing.TB, fsys vfs.FS, dir string) VerifyReport {
 	t.Helper()
 	n, err := inspect(fsys, dir)
@@ -87,7 +87,7 @@ func makeBatch(t testing.TB, values ...string) []byte {
 	return out
 }
 
-// readValues returns the values of every record from offset on.
+// readValues returns the values of all records at and after offset.
 func readValues(t testing.TB, g *Log, offset int64) (out []string) {
 	t.Helper()
 	for offset < g.HighWatermark() {
@@ -115,7 +115,7 @@ func readValues(t testing.TB, g *Log, offset int64) (out []string) {
 	return out
 }
 
-// offsetsOf returns the offsets of all records in some batches.
+// offsetsOf returns the offsets of all records in buf.
 func offsetsOf(t testing.TB, buf []byte) (offsets []int64) {
 	t.Helper()
 	for len(buf) > 0 {
@@ -151,7 +151,8 @@ func flipBit(t testing.TB, path string, pos int64) {
 	}
 }
 
-// removeFreedPacks removes the packed files that are not needed any more, without waiting for a commit or for settleTime.
+// removeFreedPacks removes the packed files that are no longer needed, without waiting for a commit or for
+// settleTime.
 func (s *Store) removeFreedPacks() {
 	s.freeReplacedPacks(math.MaxInt64)
 	mark, _ := s.pool.mark()
@@ -163,15 +164,15 @@ func (s *Store) removeFreedPacks() {
 	}
 }
 
-// forgetPacks empties the caches, so that readers find new damage in packed files.
+// forgetPacks clears the caches so that readers notice new damage in packed files.
 func (s *Store) forgetPacks() {
 	s.packIndexes, s.blocks = newLRUCache[*pack, []packed.Block](packIndexCacheBytes), newLRUCache[blockKey, []byte](blockCacheBytes)
 	s.files.closeAll()
 }
 
-// noise returns n bytes that don't compress, so that repacking leaves them alone.
+// noise returns n incompressible bytes, which repacking will skip.
 func noise(n int) string {
 	b := make([]byte, n)
-	_, _ = rand.Read(b) // it never fails
+	_, _ = rand.Read(b) // never fails
 	return string(b)
 }

@@ -11,10 +11,12 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Hole returns the first range of offsets from `from` on, below the log's end, that can't be read
-// from flash. It searches up to the log's end, since the high watermark may be too low after a
-// crash. It reads the log only near segments in which Open has found missing commits, and where it has missed packed records. It does
-// not report other damage.
+// Hole returns the first range of offsets at or after from that cannot be read from disk. It searches up to
+// the log's end offset, because the high watermark may be too low after a crash. It only reads the log near
+// segments in which Open found commits missing, and where Open found packed records missing, so other damage
+// is not reported.
+//
+// An error comes from the file system, for example as an [*UnreadableError], and does not prove a loss.
 func (l *Log) Hole(from int64) (first, last int64, ok bool, err error) {
 	var buf []byte
 	for at, damaged := from, l.store.damagedSegments(); ; {
@@ -29,7 +31,7 @@ func (l *Log) Hole(from int64) (first, last int64, ok bool, err error) {
 		case errors.As(err, &c):
 			return at, c.LastOffset, true, nil
 		case errors.Is(err, ErrOffsetOutOfRange):
-			continue // the log was cut back, or has expired
+			continue // the log was truncated, or the records expired
 		case err != nil:
 			return 0, 0, false, err
 		}
@@ -43,7 +45,7 @@ func (l *Log) Hole(from int64) (first, last int64, ok bool, err error) {
 
 const holeReadBytes = 256 << 10
 
-// nextSuspect returns the first offset, from this one on, that Hole has to read.
+// nextSuspect returns the first offset at or after the given one that Hole needs to read.
 func (l *Log) nextSuspect(offset int64, damaged map[uint64]bool) int64 {
 	for {
 		next := l.skipIntact(offset, damaged)
@@ -61,8 +63,8 @@ func (l *Log) nextSuspect(offset int64, damaged map[uint64]bool) int64 {
 	}
 }
 
-// skipIntact returns offset if commits are missing in a segment near it, or else the next offset
-// near such a segment.
+// skipIntact returns offset if a nearby segment has missing commits. Otherwise it returns the next offset
+// that is near such a segment.
 func (l *Log) skipIntact(offset int64, damaged map[uint64]bool) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -86,8 +88,8 @@ func (l *Log) skipIntact(offset int64, damaged map[uint64]bool) int64 {
 	}
 }
 
-// damagedSegments returns the IDs of the segments in which Open has found missing commits. Some
-// may have expired since.
+// damagedSegments returns the IDs of the segments in which Open found commits missing. Some of them may have
+// expired since.
 func (s *Store) damagedSegments() map[uint64]bool {
 	ids := map[uint64]bool{}
 	for _, key := range s.state.Keys(damageKeys) {

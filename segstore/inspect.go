@@ -14,9 +14,9 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// OpenDryRun opens the store in cfg.Dir as Open does, on a file system that discards all writes. So
-// it shows the result of a start without changing anything. running reports whether an agent has the
-// store open meanwhile.
+// OpenDryRun opens the store in cfg.Dir like [Open], but on a file system that discards all writes, so it
+// shows the outcome of recovery without modifying anything. running reports whether an agent currently has
+// the store open. The errors are those of Open, except that there is no [ErrInUse].
 func OpenDryRun(cfg Config) (s *Store, running bool, err error) { return openDryRun(vfs.OS, cfg) }
 
 func openDryRun(fsys vfs.FS, cfg Config) (s *Store, running bool, err error) {
@@ -26,22 +26,22 @@ func openDryRun(fsys vfs.FS, cfg Config) (s *Store, running bool, err error) {
 	return s, flash.WasLocked, err
 }
 
-// Inspector reads a store's segments and packed files. It writes nothing. It is part of this package because it runs the
-// steps of recovery itself: so it reports exactly the damage that a start would find.
+// Inspector gives read-only access to a store's segments and packed files. It lives in this package because
+// it runs the actual recovery steps, so it reports exactly the damage that Open would find.
 type Inspector struct {
-	store *Store // not opened: only its methods for reading files are used
+	store *Store // never opened; only its file-reading methods are used
 	slots []slotInfo
 
 	once  sync.Once
 	names map[uint32]metadata.PartitionID // see Names
-	live  map[uint64]bool                 // IDs of the segments that a start would keep; nil if it would fail
+	live  map[uint64]bool                 // IDs of the segments that Open would keep; nil if Open would fail
 
-	// InUse means that an agent has the store open. Then the newest segments
-	// may change while they are read.
+	// InUse is set if an agent has the store open, in which case the newest segments may change while they
+	// are being read.
 	InUse bool
 }
 
-// SegmentSummary describes a segment file by its header and footer.
+// SegmentSummary describes a segment file, based on its header and footer.
 type SegmentSummary struct {
 	File      string `json:"file"`
 	Slot      uint32 `json:"slot"`
@@ -49,13 +49,14 @@ type SegmentSummary struct {
 	Lane      string `json:"lane,omitempty"`
 	ID        uint64 `json:"id,omitempty"`
 	FirstSeq  uint64 `json:"first_commit,omitempty"`
-	LastSeq   uint64 `json:"last_commit,omitempty"` // of sealed ones
-	AgeMillis int64  `json:"age_ms,omitempty"`      // of sealed ones: store age at the last commit
-	State     string `json:"state"`                 // spare, sealed, open, damaged, or freed: its records were repacked or have expired
+	LastSeq   uint64 `json:"last_commit,omitempty"` // sealed segments only
+	AgeMillis int64  `json:"age_ms,omitempty"`      // sealed segments only: store age at the last commit
+	State     string `json:"state"`                 // spare, sealed, open, damaged or freed (its records were repacked or have expired)
 	Problem   string `json:"problem,omitempty"`
 }
 
-// Inspect returns an Inspector for the store in dir, or a *FormatError if this version can't read it.
+// Inspect returns an Inspector for the store in dir. It returns an error matching [ErrFormat] if this version
+// cannot read the store. Other errors come from the file system.
 func Inspect(dir string) (*Inspector, error) { return inspect(vfs.OS, dir) }
 
 func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
@@ -69,7 +70,7 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 	flash := vfs.NewDryRun(fsys)
 	s := &Store{cfg: cfg, fs: flash, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger)}
 	n := &Inspector{store: s}
-	if _, err := fsys.List(cfg.segmentDir()); err != nil && !n.hasWitness() { // a store that has lost all segments has a witness
+	if _, err := fsys.List(cfg.segmentDir()); err != nil && !n.hasWitness() { // a store that has lost all its segments still has a manifest
 		return nil, fmt.Errorf("%s holds no store: %w", dir, err)
 	}
 	_, err := flash.Lock(filepath.Join(dir, lockFile))
@@ -96,8 +97,8 @@ func (in *Inspector) hasWitness() bool {
 	return err == nil && slices.Contains(names, witnessFile)
 }
 
-// Names returns the partition for each number in frames, as Open would find it. The caller must not
-// change the map.
+// Names maps the partition numbers used in frames to partitions, as Open would resolve them. The caller must
+// not modify the map.
 func (in *Inspector) Names() map[uint32]metadata.PartitionID {
 	in.once.Do(func() {
 		in.names = map[uint32]metadata.PartitionID{}
@@ -119,8 +120,8 @@ func (in *Inspector) Names() map[uint32]metadata.PartitionID {
 	return in.names
 }
 
-// View calls fn with the store as a start would find it. Changes that fn makes don't reach the disk. View returns the error
-// with which a start would fail.
+// View calls fn with the store as Open would recover it. Changes made by fn never reach the disk. If [Open]
+// would fail, View returns the same error.
 func (in *Inspector) View(fn func(*Store)) error {
 	s, _, err := openDryRun(in.store.cfg.FS, in.store.cfg)
 	if err != nil {
@@ -131,7 +132,7 @@ func (in *Inspector) View(fn func(*Store)) error {
 	return nil
 }
 
-// Segments lists every segment file, by lane and age.
+// Segments lists every segment file, sorted by lane and age.
 func (in *Inspector) Segments() []SegmentSummary {
 	in.Names()
 	var out []SegmentSummary
@@ -163,8 +164,8 @@ func laneName(i uint8) string {
 	return fmt.Sprintf("lane %d", i)
 }
 
-// Walk calls fn for every commit of the segment in a slot, and damaged for every gap
-// between commits.
+// Walk calls fn for every commit of the segment in a slot, and damaged for every gap between commits. It
+// returns the first error from fn, or an error if the segment file does not exist or cannot be read.
 func (in *Inspector) Walk(slot uint32, fn func(segment.Commit) error, damaged func(*segment.Damage)) error {
 	i := slices.IndexFunc(in.slots, func(f slotInfo) bool { return f.slot == slot })
 	if i < 0 {
@@ -181,7 +182,7 @@ func (in *Inspector) Walk(slot uint32, fn func(segment.Commit) error, damaged fu
 	return err
 }
 
-// PackSummary describes a packed file by its header.
+// PackSummary describes a packed file, based on its header.
 type PackSummary struct {
 	File      string `json:"file"`
 	Partition string `json:"partition,omitempty"`
@@ -189,8 +190,8 @@ type PackSummary struct {
 	Last      int64  `json:"last"`
 	Blocks    int    `json:"blocks"`
 	Bytes     int64  `json:"bytes"`
-	RawBytes  int64  `json:"raw_bytes"` // of the batches, uncompressed
-	State     string `json:"state"`     // packed, damaged, or patch: its records were lost here, and fetched from another replica
+	RawBytes  int64  `json:"raw_bytes"` // uncompressed size of the batches
+	State     string `json:"state"`     // packed, damaged or patch (its records were lost locally and fetched from another replica)
 	Problem   string `json:"problem,omitempty"`
 }
 
@@ -210,7 +211,7 @@ func (in *Inspector) Packs() (out []PackSummary) {
 		}
 		switch {
 		case f.size < f.Size():
-			s.Problem = fmt.Sprintf("it has %d bytes of %d", f.size, f.Size())
+			s.Problem = fmt.Sprintf("it has only %d of %d bytes", f.size, f.Size())
 		case f.IsPatch:
 			s.State = "patch"
 		default:
@@ -221,9 +222,10 @@ func (in *Inspector) Packs() (out []PackSummary) {
 	return out
 }
 
-// WalkPack calls fn with each intact block of the packed file at path, and its batches. The file need not be in a data
-// directory. It returns the file's header, and an error with the offsets for each part that can't be read. err is the
-// error of fn, or the reason why nothing can be read.
+// WalkPack calls fn with each intact block of the packed file at path and the batches in that block. The file
+// does not have to be in a data directory. WalkPack returns the file's header and, for each unreadable part,
+// an error that names its offsets. err is the error from fn, or the reason the file cannot be read at all:
+// [packed.ErrDamaged] or a file system error.
 func WalkPack(path string, fn func(packed.Block, []byte) error) (h packed.Header, damage []error, err error) {
 	err = readSlot(vfs.OS, path, func(f vfs.File, size int64) error {
 		if h, err = packed.ReadHeader(f, size); err != nil {

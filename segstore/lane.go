@@ -15,106 +15,107 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Entry is one batch to append, one truncation or one restart.
+// Entry is a single operation on a log: an append of one batch, a truncation or a reset.
 type Entry struct {
 	Log   *Log
 	Batch []byte
 
-	// Verbatim keeps the batch's own base offset and epoch, which must fit
-	// the log's end: a follower appends such batches. Otherwise both are stamped.
+	// Verbatim preserves the batch's own base offset and leader epoch, which must line up with the end of the
+	// log. Followers append this way. Otherwise the store stamps both on the batch.
 	Verbatim bool
 
-	// Admit, if set, is called on the lane's goroutine right before the batch
-	// gets the offset base. Checks that depend on the order of the log belong
-	// here. Admit returns the leader epoch to stamp; a verbatim batch must have
-	// it already. After an error nothing is appended. h is nil for a truncation
-	// or restart. Admit must not block, nor keep h.
+	// Admit, if set, is called on the lane's goroutine just before the batch is assigned the offset base. It
+	// is the place for checks that depend on the order of the log. Admit returns the leader epoch to stamp,
+	// which a verbatim batch must already carry. If it returns an error, nothing is appended. h is nil for a
+	// truncation or reset. Admit must not block or retain h.
 	Admit func(h *batch.Header, base int64) (epoch int32, err error)
 
-	// Truncate removes the records from Offset on. Restart removes all; the
-	// next record gets Offset, which may be above or below the log's end. Batch
-	// is nil then.
+	// Truncate removes the records at and after Offset. Reset removes all records and makes Offset the next
+	// offset, which may be above or below the log's end. In both cases Batch is nil.
 	Truncate bool
 	Restart  bool
 	Offset   int64
 
-	// Set when the group is done.
+	// The result, set by the time the group is done.
 	BaseOffset int64
 	Err        error
 }
 
-// isTruncation reports whether e is a truncation or restart.
+// isTruncation reports whether e is a truncation or a reset.
 func (e *Entry) isTruncation() bool { return e.Truncate || e.Restart }
 
-// Group has entries that are committed together, with one write and one sync if
-// they fit one segment. Done is called once, on the lane's goroutine, when every
-// entry has its BaseOffset or Err; it must not block.
+// Group is a set of entries that are committed together, with one write and one sync if they fit in one
+// segment. Done is called once, on the lane's goroutine, after every entry has its BaseOffset or Err set. It
+// must not block.
 type Group struct {
 	Entries []Entry
 	Done    func(*Group)
 
-	// Delay is how long the group may wait for a commit that other groups cause, so that it needs no write and sync of
-	// its own.
+	// Delay is how long the group may wait to share a commit triggered by other groups, which saves a write
+	// and a sync.
 	Delay time.Duration
-	due   time.Time // the end of Delay
+	due   time.Time // when Delay expires
 
-	change *change // facts, which come before the entries
+	change *change // state entries, written before Entries
 }
 
-// lane is one journal: a chain of segments and the goroutine that writes it. Submitters, that goroutine, Store.Run and
-// readers meet here. Locks are taken in this order: work, activeMu. No other lock is taken while queueMu is held.
-// Open fills a lane before the goroutine starts, so the methods in recover.go need no lock.
+// lane is one journal: a chain of segments and the goroutine that writes them. It is shared by submitters,
+// that goroutine, Store.Run and readers. The lock order is writeMu, then activeMu. No other lock may be
+// acquired while holding queueMu. Open initializes the lane before starting the goroutine, so the methods in
+// recover.go need no locking.
 type lane struct {
 	store   *Store
 	index   uint8
-	lostEnd bool // Open found that its last commits are lost; constant after that
+	lostEnd bool // Open found that the last commits are lost; immutable afterward
 
 	// Any goroutine may read these without a lock.
-	full      [forFacts]atomic.Bool         // by demand: see isFullFor
-	isLatched atomic.Bool                   // latched != nil
-	cause     atomic.Pointer[string]        // of the last latch
-	damaged   atomic.Bool                   // flash lost commits of this lane: see Store.Unclean
-	confirmed atomic.Uint64                 // the last commit on flash
-	needed    atomic.Uint64                 // segment ID of parts[0]: only older segments may be freed; 0: the lane is unused
-	flushed   atomic.Pointer[chan struct{}] // closed when the commit that is being written is on flash; nil: none is
+	full      [forFacts]atomic.Bool         // indexed by space class; see isFullFor
+	isLatched atomic.Bool                   // mirrors failure != nil
+	cause     atomic.Pointer[string]        // reason for the most recent failure
+	damaged   atomic.Bool                   // the disk lost commits in this lane; see Store.Unclean
+	confirmed atomic.Uint64                 // sequence number of the last synced commit
+	needed    atomic.Uint64                 // segment ID of parts[0]; only older segments may be freed; 0 if the lane is unused
+	flushed   atomic.Pointer[chan struct{}] // closed when the commit being written is on disk; nil if there is none
 	flushes   flushtime.Meter
 
-	// queueMu guards queue and stopped. Each group that enters the queue gets one call of Done, also after stop.
+	// queueMu guards queue and stopped. Done is called exactly once for every queued group, even after stop.
 	queueMu sync.Mutex
 	queue   []*Group
-	stopped bool          // no group enters the queue any more
+	stopped bool          // no more groups are accepted
 	signal  chan struct{} // wakes the goroutine
-	done    chan struct{} // closed when the goroutine has ended
+	done    chan struct{} // closed when the goroutine has exited
 	delay   CommitDelay   // used by the goroutine only
 
-	// work guards the fields below, and Log.next with its neighbours. Its holder is the lane's only writer: the goroutine
-	// during a commit, Run while it repairs the lane or lists segments, rename, or SaveFacts. While work is free, placed,
-	// changes and shared are empty, and all before pos is synced.
+	// work guards the fields below, as well as Log.next and the fields grouped with it. Whoever holds it is
+	// the lane's only writer: the goroutine during a commit, Run while repairing the lane or listing live
+	// segments, rename, or SaveFacts. While it is unlocked, staged, changes and shared are empty, and
+	// everything before pos is synced.
 	work     sync.Mutex
 	enc      segment.Encoder
-	begun    bool // enc holds the beginning of the next commit
+	begun    bool // enc holds the start of the next commit
 	placed   []placed
-	changes  []*change // of facts, in the open commit
-	shared   []*Log    // replicated ones that have batches in the open commit
+	changes  []*change // state changes in the open commit
+	shared   []*Log    // replicated logs with batches in the open commit
 	header   segment.Header
-	file     vfs.File // of the active segment; nil if the lane has none
-	slot     uint32   // number of that file
-	pos      int64    // where the next commit goes; 0: the header page goes first
-	seq      uint64   // of the next commit
-	batches  int      // in the active segment
-	latched  error    // not nil: nothing is written until repair has succeeded
-	snapMark uint64   // of the pool, when the active segment's snapshot was taken
-	snapPart part     // the keys in that snapshot
-	parts    []part   // of a complete snapshot, oldest first: Open needs them
-	takes    demand   // the lowest one for which the active segment is known to be allowed
+	file     vfs.File // the active segment's file; nil if there is none
+	slot     uint32   // slot number of file
+	pos      int64    // file position of the next commit; 0 if the header page is still to be written
+	seq      uint64   // sequence number of the next commit
+	batches  int      // number of batches in the active segment
+	latched  error    // if not nil, nothing is written until repair succeeds
+	snapMark uint64   // the pool's mark when the active segment's snapshot was taken
+	snapPart part     // key range of that snapshot
+	parts    []part   // the parts that form a complete snapshot, oldest first; needed by Open
+	takes    demand   // lowest space class known to be allowed in the active segment
 
-	// A change of active or activeIndex needs both work and activeMu, a read either. The index has only synced batches.
+	// Writing active or activeIndex requires both writeMu and activeMu; reading requires either. The index
+	// contains only synced batches.
 	activeMu    sync.RWMutex
 	active      *segmentInfo
 	activeIndex segment.Index
 }
 
-// placed is an entry that is in the open commit.
+// placed is an entry that has been added to the open commit but not yet synced.
 type placed struct {
 	entry     *Entry
 	next      int64
@@ -124,15 +125,15 @@ type placed struct {
 	frameSize int
 }
 
-// encoderKeep is the largest buffer that a lane keeps between commits.
+// encoderKeep is the size of the largest buffer that a lane retains between commits.
 const encoderKeep = 2 << 20
 
 func newLane(s *Store, index uint8) *lane {
 	return &lane{store: s, index: index, signal: make(chan struct{}, 1), done: make(chan struct{}), activeIndex: segment.Index{}}
 }
 
-// Submit queues a group for its lane; all entries must be of that lane. It
-// never blocks: callers limit how much they submit.
+// Submit queues a group on its lane. All entries must belong to the same lane. Submit never blocks, so
+// callers must limit how much they submit. Errors are reported in each entry's Err; see [Store.Commit].
 func (s *Store) Submit(g *Group) {
 	if !g.Entries[0].Log.lane.submit(g) {
 		fail(g, ErrClosed)
@@ -140,7 +141,7 @@ func (s *Store) Submit(g *Group) {
 	}
 }
 
-// submit queues a group, unless the lane has stopped. It takes l.queueMu.
+// submit queues a group, or returns false if the lane has stopped. It acquires l.queueMu.
 func (l *lane) submit(g *Group) bool {
 	l.queueMu.Lock()
 	stopped := l.stopped
@@ -165,7 +166,7 @@ func (l *lane) submit(g *Group) bool {
 // wake wakes the lane's goroutine.
 func (l *lane) wake() { retry.Wake(l.signal) }
 
-// isDue reports whether a queued group waits no longer for others, or the lane is stopping. It takes l.queueMu.
+// isDue reports whether a queued group's delay has expired or the lane is stopping. It acquires l.queueMu.
 func (l *lane) isDue() bool {
 	l.queueMu.Lock()
 	defer l.queueMu.Unlock()
@@ -173,8 +174,12 @@ func (l *lane) isDue() bool {
 	return l.stopped || slices.ContainsFunc(l.queue, func(g *Group) bool { return !g.due.After(now) })
 }
 
-// Commit appends entries of one lane and returns when they are on flash, with
-// the first error.
+// Commit submits entries for one lane, waits until they are on disk, and returns them along with the first
+// error.
+//
+// Any entry can fail with [ErrClosed], [ErrFull], [ErrLatched] or the error from its Admit. An append can
+// also fail with [ErrTooLarge], [ErrWrongOffset], [ErrWrongEpoch], [ErrEpochSpent] or [batch.ErrMalformed],
+// and a truncation or reset with [ErrOffsetOutOfRange]. Other errors come from the file system.
 func (s *Store) Commit(entries ...Entry) ([]Entry, error) {
 	done := make(chan struct{})
 	g := &Group{Entries: entries, Done: func(*Group) { close(done) }}
@@ -194,7 +199,7 @@ func fail(g *Group, err error) {
 	}
 }
 
-// run commits the queued groups, all together, until stop is called.
+// run is the lane's goroutine. It repeatedly commits all queued groups together until stop is called.
 func (l *lane) run() {
 	defer close(l.done)
 	timer := time.NewTimer(0)
@@ -217,7 +222,7 @@ func (l *lane) run() {
 	}
 }
 
-// commitAll commits groups, calls their Done, and updates the group-commit delay. Done is called without a lock.
+// commitAll commits groups, calls their Done functions with no lock held, and updates the group commit delay.
 func (l *lane) commitAll(groups []*Group) {
 	began := time.Now()
 	several := severalSources(groups)
@@ -232,7 +237,8 @@ func (l *lane) commitAll(groups []*Group) {
 	}
 }
 
-// stop returns when the queued groups are done, and the goroutine has ended. No lock is held.
+// stop waits until the queued groups are done and the goroutine has exited. The caller must not hold any
+// lock.
 func (l *lane) stop() {
 	l.queueMu.Lock()
 	l.stopped = true
@@ -241,7 +247,7 @@ func (l *lane) stop() {
 	<-l.done
 }
 
-// save makes a change of facts durable, with the next commit. No lock is held.
+// save makes a state change durable with the next commit. The caller must not hold any lock.
 func (l *lane) save(c *change) error {
 	done := make(chan struct{})
 	if !l.submit(&Group{change: c, Done: func(*Group) { close(done) }}) {
@@ -251,11 +257,11 @@ func (l *lane) save(c *change) error {
 	return c.err
 }
 
-// commit writes groups, in as few commits as possible. It takes l.work.
+// commit writes groups in as few commits as possible. It acquires l.writeMu.
 func (l *lane) commit(groups []*Group) {
 	l.work.Lock()
 	defer l.work.Unlock()
-	var refused [forFacts]error // by demand: ErrFull also rejects later entries, which keeps the order of each log
+	var refused [forFacts]error // by space class; after ErrFull, later entries are rejected too, to preserve each log's order
 	for _, g := range groups {
 		if g.change != nil {
 			l.placeFacts(g.change)
@@ -277,8 +283,9 @@ func (l *lane) commit(groups []*Group) {
 	}
 }
 
-// placeOrAwaitSlot is like place. If the freed slots wait for a list of the live segments, it lets another lane write that, and
-// returns ErrFull only if none can. l.work is held, but released between two commits: lanes must not wait for each other's locks.
+// placeOrAwaitSlot is like stage, but if freed slots cannot be used until the list of live segments is
+// written, it has another lane write the list, and returns ErrFull only if no lane can. l.writeMu must be
+// held. It is released between commits, because lanes must not wait for each other's locks.
 func (l *lane) placeOrAwaitSlot(e *Entry) error {
 	pool := l.store.pool
 	for {
@@ -296,8 +303,8 @@ func (l *lane) placeOrAwaitSlot(e *Entry) error {
 	}
 }
 
-// flush writes and syncs the open commit, and notifies its logs and groups. On an error it
-// latches the lane and fails every entry of the commit. l.work is held.
+// flush writes and syncs the open commit and notifies its logs and groups. On error, it marks the lane as
+// failed and fails every entry in the commit. l.writeMu must be held.
 func (l *lane) flush() {
 	if len(l.placed)+len(l.changes) == 0 {
 		return
@@ -334,14 +341,15 @@ func (l *lane) flush() {
 	l.shared = l.shared[:0]
 }
 
-// write writes and syncs the open commit, and returns the keys of its facts. l.work is held.
+// write writes and syncs the open commit and returns the keys of the state entries it included. l.writeMu
+// must be held.
 func (l *lane) write() (facts []string, err error) {
 	l.noteEpochs()
 	facts, mark := l.appendFacts()
 	data := l.enc.Finish(l.seq, l.store.age(), l.store.cfg.Clock.Wall().UnixMilli())
 	l.share(data)
 	if l.pos == 0 {
-		// Erase the footer of the segment that the slot had before.
+		// Erase the footer left by the slot's previous segment.
 		if _, err := l.file.WriteAt(zeroPage, int64(l.header.SizeBytes)-segment.PageSize); err != nil {
 			return facts, err
 		}
@@ -368,7 +376,7 @@ func (l *lane) write() (facts []string, err error) {
 
 var zeroPage = make([]byte, segment.PageSize)
 
-// register adds the segment to the store when its first commit is on flash. l.work is held.
+// register adds the segment to the store once its first commit is on disk. l.writeMu must be held.
 func (l *lane) register() {
 	seg := &segmentInfo{id: l.header.ID, slot: l.slot, lane: l.index, firstSeq: l.header.FirstSeq, size: int64(l.header.SizeBytes)}
 	l.activeMu.Lock()
@@ -381,8 +389,8 @@ func (l *lane) register() {
 	l.batches = 0
 }
 
-// placeFacts puts a change of small facts into the open commit. They may use room that
-// records may not: drain positions must be saved before segments can be freed. l.work is held.
+// placeFacts adds a state change to the open commit. State entries may use space that is off limits to
+// records, because drain cursors must be saved before segments can be freed. l.writeMu must be held.
 func (l *lane) placeFacts(c *change) {
 	if c.err = l.reserve(c.size(), forFacts); c.err == nil {
 		c.appendTo(&l.enc)
@@ -390,7 +398,7 @@ func (l *lane) placeFacts(c *change) {
 	}
 }
 
-// commitFacts commits changes, and returns the first error. l.work is held.
+// commitFacts commits state changes and returns the first error. l.writeMu must be held.
 func (l *lane) commitFacts(changes ...*change) error {
 	for _, c := range changes {
 		l.placeFacts(c)
@@ -404,21 +412,21 @@ func (l *lane) commitFacts(changes ...*change) error {
 	return nil
 }
 
-// latch stops the lane after a failed write or sync. The content of the device is then unknown,
-// and a later sync may succeed although data was lost. l.work is held.
+// latch puts the lane into the failed state after a write or sync error. At that point the contents of the
+// device are unknown, and a later sync could succeed even though data was lost. l.writeMu must be held.
 func (l *lane) latch(cause error) {
 	l.latched = fmt.Errorf("%w: %w", ErrLatched, cause)
 	why := fmt.Sprintf("%s: %v", slotName(l.slot), cause)
 	l.cause.Store(&why)
 	l.isLatched.Store(true)
 	l.store.stats.latched.Add(1)
-	l.store.log.Error("journal latched: nothing is confirmed until its end was read back from the device",
+	l.store.log.Error("journal failed: nothing is acknowledged until its tail has been read back from the device",
 		"lane", l.name(), "segment", l.header.ID, "position", l.pos, "cause", cause)
 	l.store.wake()
 }
 
-// activeRun returns the part of a log in the active segment, beginning with the batch
-// that may have the record at offset. It takes l.activeMu.
+// activeRun returns the log's batches in the active segment, starting with the one that may contain offset.
+// It acquires l.activeMu.
 func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
 	l.activeMu.RLock()
 	defer l.activeMu.RUnlock()
@@ -435,5 +443,5 @@ func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
 	return run{seg: l.active, refs: append([]segment.BatchRef(nil), e.Refs[from:to]...), end: end}, true
 }
 
-// activeRunMax limits the references that a reader copies under the lock.
+// activeRunMax limits how many batch references a reader copies while holding the lock.
 const activeRunMax = 256

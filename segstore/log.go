@@ -14,87 +14,91 @@ import (
 	"cistern/segstore/segment"
 )
 
-// Log has the records of one partition, which are stored in its lane's journal, and later in packs.
+// Log holds the records of one partition. They are stored in the lane's journal at first and may later move
+// to packed files. Its offsets satisfy
 //
 //	start ≤ high watermark ≤ end
 //
-// end is the synced log end: records below it survive a power cut. Readers get the records below
-// the high watermark. Unless the log is replicated, that is the end.
+// where end is the synced end offset: records below it survive a power failure. Readers see the records below
+// the high watermark, which equals end unless the log is replicated.
 type Log struct {
 	store *Store
 	lane  *lane
-	name  atomic.Pointer[metadata.PartitionID] // changed under mu: see SetAside
-	ref   uint32                               // number of the log in this store
+	name  atomic.Pointer[metadata.PartitionID] // written under mu; see SetAside
+	ref   uint32                               // the log's number in this store
 
 	mu         sync.Mutex
 	start      int64
 	end        int64
 	hw         int64
-	epoch      int32 // stamped on batches that are appended here
+	epoch      int32 // stamped on locally appended batches
 	epochs     epochCache
-	released   int64 // retention may free the records below this offset: see Release
+	released   int64 // retention may free the records below this offset; see Release
 	pinnedFrom int64 // see Pin
-	cursor     int64 // see SetCursor; -1: not set
-	bytes      int64 // size of the log's batches in the segments, without those that were repacked
+	cursor     int64 // see SetCursor; -1 if not set
+	bytes      int64 // size of the log's batches in segments, excluding those already repacked
 	extents    []extent
 	packs      packSet
 	growth     growth
-	flight     []inFlight     // the batches that are being written, if the log is replicated
-	watchers   retry.Watchers // of the high watermark
+	flight     []inFlight     // batches currently being written, if the log is replicated
+	watchers   retry.Watchers // woken when the high watermark moves
 
-	dropped     int64  // number of records that were dropped before they were drained, since the log exists
-	droppedAt   int64  // age of the store when the last record was dropped
-	deletedAge  int64  // age of the store by which all records below start were committed; 0: not known
-	truncated   int64  // number of truncated records, since the log exists
-	truncations uint64 // truncations and restarts: the generation of packs. Readers compare it before and after a read
-	restarts    uint64 // number of restarts, since the log exists; it shows whether a stored start is older than the last one
+	dropped     int64  // total number of records dropped before they were drained
+	droppedAt   int64  // store age when a record was last dropped
+	deletedAge  int64  // store age by which all records below start had been committed; 0 if unknown
+	truncated   int64  // total number of truncated records
+	truncations uint64 // truncations plus resets; the generation of packs, also compared before and after a read
+	restarts    uint64 // total number of resets; reveals whether a stored start offset predates the last reset
 
-	knownEnd int64 // the log had reached this offset; if end is lower, flash lost the rest
+	knownEnd int64 // an offset the log is known to have reached; if end is lower, the disk lost the rest
 
-	// The undrained records that Open found missing at the log's end: tailFirst to tailNext-1, and an
-	// unknown number of later ones with at most tailUnknown bytes.
+	// The undrained records that Open found missing at the end of the log: offsets tailFirst to tailNext-1,
+	// plus an unknown number of later records totaling at most tailUnknown bytes.
 	tailFirst, tailNext, tailUnknown int64
 
-	removed    atomic.Bool // its stream was removed; old segments may have batches of it
+	removed    atomic.Bool // the stream was removed, but old segments may still hold its batches
 	siteOnly   atomic.Bool // see Released
 	isPinned   atomic.Bool // see Pin
-	isLocal    atomic.Bool // its stream does not drain: see demand
+	isLocal    atomic.Bool // the stream is not drained; see spaceClass
 	unclean    atomic.Bool // see Store.Unclean
 	replicated atomic.Bool
 	onPlaced   atomic.Pointer[func()]
 	beforeFree atomic.Pointer[func(start int64)]
 
-	// The log's state after the open commit. lane.work guards it.
+	// The state the log will have after the open commit. Guarded by lane.writeMu.
 	next         int64
-	lastEpoch    int32 // of the last batch; -1: no batch
-	refusedEpoch int32 // batches of this leader epoch and older ones are refused: see undo
-	open         int   // kind of the log's entries in the open commit: openNone, openBatches, openShared or openTruncation
+	lastEpoch    int32 // epoch of the last batch; -1 if there is none
+	refusedEpoch int32 // batches in this leader epoch or an older one are rejected; see undo
+	open         int   // what the log has in the open commit: openNone, openBatches, openShared or openTruncation
 }
 
-// extent means that the log's records from base on are in this segment or later ones.
-// Each segment with records of the log has an extent. Beyond extentsMax some are removed,
-// and readers search more segments. An extent at which the log was truncated
-// is never removed: it hides the truncated records in older segments.
+// extent says that the log's records from base onward are in this segment or a later one. Normally every
+// segment that holds records of the log has an extent. Beyond extentsMax, some extents are removed and
+// readers have to search more segments. An extent that marks a truncation is never removed, because it hides
+// the truncated records in older segments.
 type extent struct {
 	segment      uint64
 	base         int64
-	times        segment.Times // of the records up to the next extent
+	times        segment.Times // covers the records up to the next extent
 	isTruncation bool
 }
 
 const extentsMax = 256
 
-// Partition returns the log's partition. StartOffset, EndOffset and HighWatermark are its bounds.
+// Partition returns the log's partition.
 func (l *Log) Partition() metadata.PartitionID { return *l.name.Load() }
 
+// StartOffset, EndOffset and HighWatermark return the log's bounds. See [Log].
 func (l *Log) StartOffset() int64   { return l.get(&l.start) }
 func (l *Log) EndOffset() int64     { return l.get(&l.end) }
 func (l *Log) HighWatermark() int64 { return l.get(&l.hw) }
 
-// Number identifies the log in its store, also after a restart. A stream that is created again has logs with new numbers.
+// Number returns a number that identifies the log within its store and is stable across restarts. If a stream
+// is recreated, its logs get new numbers.
 func (l *Log) Number() uint32 { return l.ref }
 
-// TailOffset returns an offset near the log's end. The batches from there on have about this size, or less.
+// TailOffset returns an offset near the end of the log such that the batches from there on total roughly the
+// given number of bytes, or less.
 func (l *Log) TailOffset(bytes int64) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -111,7 +115,7 @@ func (l *Log) TailOffset(bytes int64) int64 {
 	return offset
 }
 
-// Bytes returns about the size of the log's batches, as readers get them.
+// Bytes returns the approximate size of the log's batches as readers see them.
 func (l *Log) Bytes() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,27 +132,27 @@ func (l *Log) storedBytes() int64 {
 // Dropped returns the number of records that were dropped before they were drained.
 func (l *Log) Dropped() int64 { return l.get(&l.dropped) }
 
-// SinceDrop returns the time since the last record was dropped. Time during which the store was
-// closed does not count.
+// SinceDrop returns the time since a record was last dropped, not counting time during which the store was
+// closed.
 func (l *Log) SinceDrop() time.Duration { return l.store.since(l.get(&l.droppedAt)) }
 
-// DeletedBefore returns a time by which all records below StartOffset were committed. It may be later than the real one, for
-// example by the time during which the store was closed. ok is false if retention has not deleted these records here: the
-// log may be a copy that began at its start.
+// DeletedBefore returns a time by which all records below StartOffset had been committed. It may be later
+// than the true time, for example by however long the store was closed. ok is false if those records were not
+// deleted by local retention, as when the log is a copy that began at its start offset.
 func (l *Log) DeletedBefore() (t time.Time, ok bool) {
 	age := l.get(&l.deletedAge)
 	return l.store.cfg.Clock.Wall().Add(-l.store.since(age)), age > 0
 }
 
-// Released returns the offset below which retention may free the records. If the
-// log's records never go to the centre, that is the high watermark, or the offset of Pin.
+// Released returns the offset below which retention may free records. For a log that is never sent upstream,
+// this is the high watermark, or the offset passed to Pin.
 func (l *Log) Released() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.releasedEnd()
 }
 
-// releasedEnd is like Released. The mutex is held.
+// releasedEnd is like Released, but l.mu must be held.
 func (l *Log) releasedEnd() int64 {
 	switch {
 	case !l.siteOnly.Load():
@@ -159,9 +163,10 @@ func (l *Log) releasedEnd() int64 {
 	return max(l.released, l.hw)
 }
 
-// Pin keeps the records from an offset on in a log that does not drain, both beyond its retention and when the disk is full. It
-// replaces the previous offset. The caller must bound the size of these records, since the store exceeds its limit for them
-// as it does for tables. A pin is not stored, and ends when the log is orphaned or removed.
+// Pin retains the records at and after from in a log that is not drained, even past their retention time and
+// when the disk is full. It replaces any previous pin. The caller must bound the size of these records,
+// because the store exceeds its size limit for them as it does for tables. A pin is not persisted, and is
+// cleared when the log is orphaned or removed.
 func (l *Log) Pin(from int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -169,7 +174,7 @@ func (l *Log) Pin(from int64) {
 	l.isPinned.Store(true)
 }
 
-// isLiveState reports whether the log has a bounded amount of records that can be neither drained nor dropped.
+// isLiveState reports whether the log holds a bounded set of records that can be neither drained nor dropped.
 func (l *Log) isLiveState() bool { return l.isPinned.Load() || metadata.IsTable(l.Partition().Stream) }
 
 func (l *Log) get(v *int64) int64 {
@@ -185,31 +190,31 @@ func (l *Log) Epoch() int32 {
 	return l.epoch
 }
 
-// SetEpoch sets the leader epoch that is stamped on appended batches. It never goes back.
+// SetEpoch sets the leader epoch that is stamped on appended batches. The epoch never decreases.
 func (l *Log) SetEpoch(epoch int32) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.epoch = max(l.epoch, epoch)
 }
 
-// EndOffsetForEpoch returns the largest epoch up to the given one that has records in
-// the log, and the offset after its last record. It returns -1, -1 if the log has no such epoch
-// (KIP-101, KIP-279).
+// EndOffsetForEpoch returns the largest epoch in the log that is not greater than the given one, and the
+// offset after its last record (KIP-101, KIP-279). It returns -1, -1 if there is no such epoch.
 func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.epochs.endOffset(epoch, l.placedEnd())
 }
 
-// Truncations counts truncations and restarts of the log. If it has changed, other records
-// may have the offsets of those that were read before.
+// Truncations returns the number of times the log has been truncated or reset. If it has changed, offsets
+// that were read earlier may now hold different records.
 func (l *Log) Truncations() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.truncations
 }
 
-// Release is called when the centre has the records below offset, or a table no longer needs them.
+// Release allows retention to free the records below offset. It is called when the upstream has acknowledged
+// them or a table no longer needs them.
 func (l *Log) Release(offset int64) {
 	l.mu.Lock()
 	moved := offset > l.released
@@ -224,15 +229,15 @@ func (l *Log) Release(offset int64) {
 	}
 }
 
-// Retain undoes Release for the records from offset on. It is called when the centre has lost them.
+// Retain undoes Release for the records at and after offset. It is called when the upstream has lost them.
 func (l *Log) Retain(offset int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.released = max(l.start, min(l.released, offset))
 }
 
-// SetCursor sets the released offset to the cursor of this gateway's drain, which may be lower. Until ForgetCursor no other
-// caller may raise the released offset: retention asserts that.
+// SetCursor sets the released offset to the cursor of this gateway's drain, even if that moves it backward.
+// Until ForgetCursor is called, no other caller may raise the released offset; retention asserts this.
 func (l *Log) SetCursor(offset int64) {
 	l.mu.Lock()
 	l.cursor, l.released = offset, max(l.start, min(l.released, offset))
@@ -240,20 +245,20 @@ func (l *Log) SetCursor(offset int64) {
 	l.Release(offset)
 }
 
-// ForgetCursor is called when this gateway's drain does not own the released offset any more.
+// ForgetCursor is called when this gateway's drain no longer owns the released offset.
 func (l *Log) ForgetCursor() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.cursor = -1
 }
 
-// Condition shows whether a log accepts batches. It may change before a batch is submitted.
+// Condition indicates whether a log is accepting batches. It may change before a batch is submitted.
 type Condition int
 
 const (
 	Ready   Condition = iota
-	Full              // there is no room for its records
-	Latched           // after a failed write
+	Full              // there is no space for the log's records
+	Latched           // a write or sync has failed
 )
 
 // Condition returns the condition of the log and its lane.
@@ -267,18 +272,18 @@ func (l *Log) Condition() Condition {
 	return Ready
 }
 
-// FlushTime returns the typical duration of a commit of the log's lane, 0 if there was none lately.
+// FlushTime returns the typical duration of a commit in the log's lane, or 0 if there have been no recent
+// commits.
 func (l *Log) FlushTime() time.Duration { return l.lane.flushes.Typical() }
 
-// Watch returns a channel that gets a value after the high watermark has moved or the log was truncated, and a
-// function that ends the watch. One value may stand for several moves.
+// Watch returns a channel that receives a value whenever the high watermark moves or the log is truncated,
+// and a function that cancels the watch. Notifications may be coalesced.
 func (l *Log) Watch() (<-chan struct{}, func()) { return l.watchers.Watch() }
 
-// Notify is like Watch for an existing channel. The channel needs a buffer for one value.
+// Notify is like Watch, but uses an existing channel, which must have a buffer for one value.
 func (l *Log) Notify(ch chan struct{}) (end func()) { return l.watchers.Notify(ch) }
 
-// published is called by the lane when a batch or a truncation is on flash. The mutex is
-// held.
+// published is called by the lane once a batch or a truncation is on disk. l.mu must be held.
 func (l *Log) published(end, bytes int64) {
 	l.end = end
 	l.bytes += bytes
@@ -292,8 +297,8 @@ func (l *Log) published(end, bytes int64) {
 	}
 }
 
-// extend records that segment id has the log's records from base on. Records from base
-// on in older segments were truncated.
+// extend records that segment id holds the log's records from base onward. Any records at or after base in
+// older segments have been truncated.
 func (l *Log) extend(id uint64, base int64, times segment.Times) {
 	if n := len(l.extents); n > 0 && l.extents[n-1].segment != id && l.extents[n-1].base > base {
 		l.truncateExtents(id, base)
@@ -309,8 +314,8 @@ func (l *Log) extend(id uint64, base int64, times segment.Times) {
 	l.extents = append(l.extents, extent{segment: id, base: base, times: times})
 }
 
-// thinExtents removes the extent whose neighbours are closest, unless it is of a truncation. So all extents
-// stand for similar numbers of segments.
+// thinExtents removes the extent whose neighbors are closest together, so that all extents span a similar
+// number of segments. Extents that mark a truncation are skipped.
 func (l *Log) thinExtents() {
 	at, closest := 0, uint64(math.MaxUint64)
 	for i := 1; i < len(l.extents)-1; i++ {
@@ -324,8 +329,7 @@ func (l *Log) thinExtents() {
 	}
 }
 
-// truncateTo removes the records from offset on. The log continues in segment id. The mutex is
-// held.
+// truncateTo removes the records at and after offset. The log continues in segment id. l.mu must be held.
 func (l *Log) truncateTo(id uint64, offset int64) {
 	l.truncateExtents(id, offset)
 	l.truncated += l.end - offset
@@ -339,21 +343,21 @@ func (l *Log) truncateTo(id uint64, offset int64) {
 	l.watchers.Wake()
 }
 
-// truncateExtents removes the extents of truncated records. Records from offset on follow in segment id.
+// truncateExtents removes the extents of truncated records. The log continues at offset in segment id.
 func (l *Log) truncateExtents(id uint64, offset int64) {
 	keep := len(l.extents)
 	for keep > 0 && l.extents[keep-1].base >= offset {
 		keep--
 	}
 	l.extents = l.extents[:keep]
-	if keep == 0 || l.extents[keep-1].segment != id { // otherwise the segment's index has the truncation
+	if keep == 0 || l.extents[keep-1].segment != id { // otherwise the segment's index records the truncation
 		l.extents = append(l.extents, extent{segment: id, base: offset, isTruncation: true})
 	}
 }
 
-// liveEnd returns the end of the records that the log still has in a segment with the
-// offsets base to next-1. The others were truncated, and may be replaced in a later
-// segment. It returns base if all were truncated.
+// liveEnd returns the end offset of the records that still belong to the log in a segment holding offsets
+// base to next-1. The rest were truncated and may have been replaced in a later segment. It returns base if
+// all were truncated.
 func (l *Log) liveEnd(id uint64, base, next int64) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -367,17 +371,17 @@ func (l *Log) liveEnd(id uint64, base, next int64) int64 {
 	return max(base, next)
 }
 
-// advanceStart moves the log's start to offset, after a segment or a part of a pack has expired. Its records were
-// committed by the time the store had that age.
-// It returns the number of dropped records: those that were not drained, without those that flash had lost.
+// advanceStart moves the log's start to offset after a segment or part of a pack has expired. age is a store
+// age by which the expired records had been committed. It returns the number of records dropped before they
+// were drained, excluding those the disk had already lost.
 func (l *Log) advanceStart(offset, age int64) (dropped int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if offset = min(offset, l.end); offset <= l.start { // the log may have been truncated since the caller looked
+	if offset = min(offset, l.end); offset <= l.start { // the log may have been truncated since the caller checked
 		return 0
 	}
 	if asReleased := min(offset, l.released); l.cursor >= 0 && asReleased > max(l.start, l.cursor) {
-		invariant.Freed.Violated("%s: records below offset %d are freed as drained, the centre has confirmed those below %d", l.Partition(), asReleased, l.cursor)
+		invariant.Freed.Violated("%s: records below offset %d are being freed as drained, but the upstream has only acknowledged those below %d", l.Partition(), asReleased, l.cursor)
 	}
 	if from := max(l.start, l.releasedEnd()); from < offset {
 		dropped = offset - from - l.store.lostBetween(l.ref, from, offset)
@@ -395,8 +399,8 @@ func (l *Log) advanceStart(offset, age int64) (dropped int64) {
 	return dropped
 }
 
-// leaveSegment is called when a segment is freed whose records, up to next, are in packs. nextID is the live segment
-// behind it.
+// leaveSegment is called when a segment is freed because its records, up to next, are in packs. nextID is the
+// live segment that follows it.
 func (l *Log) leaveSegment(id, nextID uint64, next int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -407,32 +411,33 @@ func (l *Log) leaveSegment(id, nextID uint64, next int64) {
 		return
 	}
 	if i+1 < len(l.extents) && l.extents[i+1].segment > nextID && l.extents[i+1].base > next {
-		l.extents[i].segment, l.extents[i].base = nextID, next // it stands for more segments: see thinExtents
+		l.extents[i].segment, l.extents[i].base = nextID, next // the extent spans several segments; see thinExtents
 		return
 	}
 	l.extents = slices.Delete(l.extents, i, i+1)
 }
 
-// storeStart makes the log's start and the counts of dropped and truncated records durable, with one of
-// the next commits. They are stored as one value, so that a power cut can't separate them.
+// storeStart saves the log's start offset and its counts of dropped and truncated records with an upcoming
+// commit. They are stored as a single value so that a power failure cannot separate them.
 func (l *Log) storeStart() {
 	l.store.state.Put(startKey(l.Partition()), logStart{l.start, l.restarts, l.dropped, l.truncated, l.droppedAt,
 		l.truncations, l.packs.reliedOn, l.packs.cuts, l.deletedAge}.encode())
 }
 
-// logStart is the stored start of a log, with its counts. The offset is not valid any more
-// if the log has restarted since.
+// logStart is the stored start offset of a log, along with its counters. The offset is stale if the log has
+// been reset since.
 type logStart struct {
 	offset                        int64
 	restarts                      uint64
 	dropped, truncated, droppedAt int64
 
-	// Since format 2: see packSet.
+	// Added in format 2; see packSet.
 	truncations uint64
 	reliedOn    int64
 	cuts        []cut
 
-	// A single varint behind the cuts, if it is known. Versions without it take it for an incomplete cut, and ignore it.
+	// Encoded as a single varint after the cuts, if known. Older versions treat it as an incomplete cut and
+	// ignore it.
 	deletedAge int64
 }
 
@@ -446,7 +451,7 @@ func (s logStart) encode() (b []byte) {
 	return b
 }
 
-// parseLogStart reads a logStart. Without bytes it returns the zero value.
+// parseLogStart decodes a logStart. Empty input yields the zero value.
 func parseLogStart(b []byte) logStart {
 	var v [7]uint64
 	for i := range v {

@@ -15,33 +15,33 @@ import (
 	"cistern/segstore/segment"
 )
 
-// Loss is a range of confirmed records that are gone for good: flash lost them, no other
-// replica has them, and they were not drained.
+// Loss is a range of acknowledged records that are permanently gone: the disk lost them before they were
+// drained, and no other replica has them.
 type Loss struct {
 	Stream    string  `json:"stream"`
 	Partition int32   `json:"partition"`
 	First     int64   `json:"first"`
-	Last      int64   `json:"last"`                    // First-1 if only Unknown is lost
-	Records   int64   `json:"records"`                 // number of lost records; the range may have others between them
-	Unknown   int64   `json:"unknown_bytes,omitempty"` // the log's end is lost as well: at most as many records as fit these bytes
-	Seconds   float64 `json:"seconds"`                 // since the loss was found, without the time during which the store was closed
+	Last      int64   `json:"last"`                    // First-1 if the loss consists only of Unknown
+	Records   int64   `json:"records"`                 // number of lost records; the range may also contain intact ones
+	Unknown   int64   `json:"unknown_bytes,omitempty"` // if set, the log's tail is lost too: at most as many records as fit in this many bytes
+	Seconds   float64 `json:"seconds"`                 // time since the loss was found, excluding time the store was closed
 	Dismissed bool    `json:"dismissed,omitempty"`     // see Store.DismissLosses
 }
 
-const lossesKey = "losses" // in State
+const lossesKey = "losses" // key in State
 
-// loss is a Loss as it is stored.
+// loss is the stored form of a Loss.
 type loss struct {
 	_msgpack    struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	Ref         uint32
 	First, Last int64
-	Age         int64 // of the store, in ms
+	Age         int64 // store age, in ms
 	Dismissed   bool
-	Kept        int64 // records from First to Last that are not lost
+	Kept        int64 // number of records between First and Last that are not lost
 	Unknown     int64
 }
 
-// Losses returns the ranges that were found lost for good, the newest last.
+// Losses returns the ranges known to be permanently lost, oldest first.
 func (s *Store) Losses() (out []Loss) {
 	for _, l := range s.losses() {
 		if g := s.logByRef(l.Ref); g != nil {
@@ -52,21 +52,23 @@ func (s *Store) Losses() (out []Loss) {
 	return out
 }
 
-// NewlyDropped returns the number of records that were dropped before they were drained, since the last DismissLosses.
+// NewlyDropped returns the number of undrained records dropped since the last call to DismissLosses.
 func (l *Log) NewlyDropped() int64 {
-	dismissed, _ := binary.Varint(l.store.state.Get(dismissedFact + l.Partition().String())) // 0 without a value
+	dismissed, _ := binary.Varint(l.store.state.Get(dismissedFact + l.Partition().String())) // 0 if there is no entry
 	return max(0, l.Dropped()-dismissed)
 }
 
-// HasNewLosses reports whether a stream has lost or dropped records that are not dismissed. Removing it would forget them.
+// HasNewLosses reports whether a stream has losses or drops that have not been dismissed. Removing the stream
+// would erase the record of them.
 func (s *Store) HasNewLosses(stream string) bool {
 	isNew := func(l Loss) bool { return l.Stream == stream && !l.Dismissed }
 	hasDropped := func(g *Log) bool { return g.Partition().Stream == stream && g.NewlyDropped() > 0 }
 	return slices.ContainsFunc(s.Losses(), isNew) || slices.ContainsFunc(s.Logs(), hasDropped)
 }
 
-// DismissLosses notes that an operator has seen the losses and drops so far. It changes Loss.Dismissed and NewlyDropped, durably unless
-// it returns an error of the journal. A loss that grows later is no longer dismissed.
+// DismissLosses records that an operator has seen all losses and drops so far, which sets Loss.Dismissed and
+// resets NewlyDropped. A loss that later grows is no longer dismissed. The change is durable unless an error
+// from [Store.SaveFacts] is returned.
 func (s *Store) DismissLosses() error {
 	for _, g := range s.Logs() {
 		if g.NewlyDropped() > 0 {
@@ -89,8 +91,8 @@ func (s *Store) DismissLosses() error {
 	return s.SaveFacts()
 }
 
-// AddLoss adds records to Losses: no replica has them any more. It leaves out records that are in Losses already,
-// were drained or dropped, or are not confirmed.
+// AddLoss adds records that no replica has anymore to Losses. It ignores records that are already in Losses,
+// have been drained or dropped, or were never acknowledged.
 func (s *Store) AddLoss(p metadata.PartitionID, first, last int64) {
 	if g := s.Log(p); g != nil {
 		g.reportLoss(loss{Ref: g.ref, First: first, Last: min(last, g.HighWatermark()-1)})
@@ -100,22 +102,22 @@ func (s *Store) AddLoss(p metadata.PartitionID, first, last int64) {
 // reportLoss adds a loss to Losses, and logs it if it is new.
 func (l *Log) reportLoss(x loss) {
 	s := l.store
-	l.mu.Lock() // otherwise retention could drop the same records meanwhile, and count them twice
+	l.mu.Lock() // keeps retention from dropping the same records concurrently and counting them twice
 	x.First = max(x.First, l.released)
 	isNew := s.storeLoss(x)
 	l.mu.Unlock()
 	if !isNew {
 		return
 	}
-	const message = "flash lost confirmed records, and there is no other replica"
+	const message = "the disk lost acknowledged records, and there is no other replica"
 	s.limiter.Log(message, slog.LevelError, message, "partition", l.Partition(), "first", x.First, "last", x.Last, "unknownBytes", x.Unknown)
 }
 
-// lostBetween returns how many of the records from one offset up to another are counted as lost.
+// lostBetween returns how many of the records in [from, to) are counted as lost.
 func (s *Store) lostBetween(ref uint32, from, to int64) (n int64) {
 	for _, l := range s.losses() {
 		if l.Ref == ref {
-			// If some records of the range are not lost, it is unknown which. The first ones are counted as lost.
+			// If only some records in the range are lost, we don't know which, so count the first ones.
 			below := func(offset int64) int64 { return min(max(0, offset-l.First), l.Last+1-l.First-l.Kept) }
 			n += below(to) - below(from)
 		}
@@ -123,7 +125,7 @@ func (s *Store) lostBetween(ref uint32, from, to int64) (n int64) {
 	return n
 }
 
-// storeLoss adds a loss to State. It returns false if the loss is empty, or known already.
+// storeLoss adds a loss to State. It returns false if the loss is empty or already known.
 func (s *Store) storeLoss(x loss) bool {
 	if x.First > x.Last && x.Unknown == 0 {
 		return false
@@ -141,7 +143,7 @@ func (s *Store) storeLoss(x loss) bool {
 		b, err = msgpack.Marshal(all)
 	}
 	if err != nil {
-		s.log.Error("a loss could not be stored", incident.TaskFailed.Attr(), "error", err)
+		s.log.Error("failed to store a loss", incident.TaskFailed.Attr(), "error", err)
 		return false
 	}
 	s.state.Put(lossesKey, b)
@@ -149,8 +151,8 @@ func (s *Store) storeLoss(x loss) bool {
 	return true
 }
 
-// addLoss adds x to the known losses, and merges it with those that it touches. It
-// returns false if all of x is known already.
+// addLoss adds x to the known losses, merging it with any that overlap or adjoin it. It returns false if all
+// of x is already known.
 func addLoss(all []loss, x loss) ([]loss, bool) {
 	var rest []loss
 	for _, k := range all {
@@ -166,10 +168,10 @@ func addLoss(all []loss, x loss) ([]loss, bool) {
 	return append(rest, x), true
 }
 
-// merge returns a loss with the records of both.
+// merge returns a loss that covers both l and k.
 func (l loss) merge(k loss) loss {
 	if k.First < l.First || k.Last > l.Last {
-		l.Kept += k.Kept // else all of k is lost
+		l.Kept += k.Kept // otherwise all of k is lost
 	}
 	l.Kept += max(0, k.First-l.Last-1, l.First-k.Last-1)
 	l.Dismissed = l.Dismissed && k.Dismissed
@@ -201,26 +203,29 @@ func (s *Store) losses() (all []loss) {
 	return all
 }
 
-// SetWithoutReplicas is called on a site of one and for the quarantine, after Release on all logs. No other gateway has
-// replicas of them, so records that flash has lost, or will lose, are gone for good.
+// SetWithoutReplicas declares that no other gateway has replicas of this store's logs, so any records the
+// disk loses are permanently gone. It is called on a standalone gateway and for the dead-letter queue, after
+// Release has been called on all logs.
 //
-// If flash lost records at the end of a log that were drained or dropped already, the log continues behind
-// them. Otherwise new records would get the same offsets, and the centre would take them for repeated ones.
-// Unless the store was closed, it is unknown whether more records followed.
+// If the disk lost records at the end of a log that had already been drained or dropped, the log resumes
+// after them. Otherwise new records would reuse their offsets, and the upstream would treat them as
+// duplicates. Unless the store was closed cleanly, it is unknown whether more records followed.
+//
+// It returns the error from [Store.Commit] if a log cannot be moved forward.
 func (s *Store) SetWithoutReplicas() error {
 	for _, g := range s.Logs() {
 		at := g.get(&g.knownEnd)
 		if at <= g.EndOffset() {
 			continue
 		}
-		s.log.Warn("flash lost the end of a log that was drained or dropped: the log continues behind it", "partition", g.Partition(), "end", g.EndOffset(), "next", at)
+		s.log.Warn("the disk lost drained or dropped records at the end of a log: the log continues after them", "partition", g.Partition(), "end", g.EndOffset(), "next", at)
 		g.mu.Lock()
 		if !s.opened.Clean && g.tailUnknown == 0 {
 			g.tailFirst, g.tailNext, g.tailUnknown = at, at, s.cfg.SegmentBytes
 		}
 		g.mu.Unlock()
 		if _, err := s.Commit(Entry{Log: g, Restart: true, Offset: at}); err != nil {
-			return fmt.Errorf("%s: continue behind the drained records: %w", g.Partition(), err)
+			return fmt.Errorf("%s: skip past the drained records: %w", g.Partition(), err)
 		}
 	}
 	s.alone.Store(true)
@@ -235,16 +240,16 @@ func (l *Log) reportUnreadable(err error) {
 	}
 }
 
-// findLostEnds finds lanes that have lost their last commits, if the store was not closed. There are two
-// proofs. The witness has a later commit. Or the newest segment is sealed, and the next one is
-// missing: a lane seals a segment only to begin the next. How many records each log had there, or
-// got after the witness was written, is unknown.
+// findLostEnds finds the lanes that have lost their last commits after an unclean shutdown. There are two
+// kinds of evidence: the manifest records a later commit, or the newest segment is sealed and its successor
+// is missing (a lane only seals a segment in order to start the next). It is unknown how many records each
+// log had in the missing part, or received after the manifest was written.
 //
-// A file that can't be identified may be the missing segment, or a new one that a power cut interrupted:
-// then nothing is lost. A file of zeros looks like a spare one, and proves nothing.
+// An unidentifiable file may be the missing segment, or it may be a new segment interrupted by a power
+// failure, in which case nothing is lost. A file full of zeros looks like a spare slot and proves nothing.
 func (s *Store) findLostEnds(files []slotInfo) {
 	if s.opened.Clean {
-		return // it is known where every log ended
+		return // the end of every log is known
 	}
 	gone, unidentified := lostFiles(files, s.witness)
 	if s.lostBytesMax = s.pool.total + gone*s.cfg.SegmentBytes; len(files) == 0 {
@@ -263,7 +268,7 @@ func (s *Store) findLostEnds(files []slotInfo) {
 			unknown, sure = max(unknown, s.cfg.SegmentBytes), true
 		}
 		for _, g := range s.Logs() {
-			if g.lane != l || unknown == 0 || len(g.epochs) == 0 && g.tailNext == 0 { // it never had a batch
+			if g.lane != l || unknown == 0 || len(g.epochs) == 0 && g.tailNext == 0 { // the log never had a batch
 				continue
 			}
 			if g.tailNext == 0 {
@@ -277,8 +282,9 @@ func (s *Store) findLostEnds(files []slotInfo) {
 	}
 }
 
-// lostFiles returns how many files are missing or too short to hold anything, and how many can't be identified. The
-// witness has the number of files, and later ones have consecutive numbers.
+// lostFiles returns the number of files that are missing or too short to hold anything, and the number that
+// cannot be identified. The manifest records the file count, and files created since are numbered
+// consecutively.
 func lostFiles(files []slotInfo, w *witness) (gone, unidentified int64) {
 	next := int64(0)
 	for _, f := range files {
@@ -294,7 +300,8 @@ func lostFiles(files []slotInfo, w *witness) (gone, unidentified int64) {
 	return gone + max(0, expected-int64(len(files))), unidentified
 }
 
-// cutShort returns how many bytes the file of the active segment has lost at its end. Only Open calls it.
+// cutShort returns the number of bytes missing from the end of the active segment's file. It is only called
+// by Open.
 func (l *lane) cutShort() int64 {
 	h, err := readHeader(l.file)
 	if err != nil {
@@ -303,8 +310,8 @@ func (l *lane) cutShort() int64 {
 	return max(0, int64(h.SizeBytes)-l.active.size)
 }
 
-// findLosses searches damaged logs for lost records, after SetWithoutReplicas. After an error
-// the next call tries again.
+// findLosses searches damaged logs for lost records once SetWithoutReplicas has been called. If it fails, the
+// next call retries.
 func (s *Store) findLosses() error {
 	if !s.alone.Load() {
 		return s.saveLosses()
@@ -342,7 +349,7 @@ func (s *Store) findLossesOf(g *Log) error {
 	}
 }
 
-// saveLosses makes new losses durable. They may be too many for the padding of a commit.
+// saveLosses makes new losses durable. They may be too large to fit in the padding of a commit.
 func (s *Store) saveLosses() error {
 	if !s.lossesNew.Swap(false) {
 		return nil

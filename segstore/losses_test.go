@@ -22,8 +22,8 @@ func ranges(s *Store) (out []string) {
 	return out
 }
 
-// A gateway without a site finds a segment damaged when it starts. Losses has the undrained
-// records of the segment, once, also after restarts.
+// A standalone gateway finds a damaged segment at startup. Losses must list the segment's undrained records
+// exactly once, even after restarts.
 func TestLostSegmentWithoutSite(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
@@ -51,7 +51,7 @@ func TestLostSegmentWithoutSite(t *testing.T) {
 	await.NoError(t, pair.store.SetWithoutReplicas())
 	pair.store.findLosses()
 	if got := ranges(pair.store); !slices.Equal(got, want) {
-		t.Fatalf("lost are %v, want %v", got, want)
+		t.Fatalf("got losses %v, want %v", got, want)
 	}
 	pair.restart(func() {})
 	before := pair.store.Losses()
@@ -63,15 +63,15 @@ func TestLostSegmentWithoutSite(t *testing.T) {
 	}
 }
 
-// readEach reads every offset of a partition, and ignores errors.
+// readEach reads every offset of a partition, ignoring errors.
 func (pair *replicaPair) readEach(p int) {
 	for at, g := int64(0), pair.store.Log(pid(p)); at < g.EndOffset(); at++ {
 		g.Read(at, nil, 1)
 	}
 }
 
-// The card did not flush, and the end of a log is lost. Later a batch of another log is damaged,
-// and found when it is read. The undrained records are in Losses.
+// The end of a log is lost because the disk did not honor fsync. Later, a batch in another log is damaged,
+// which is detected when it is read. The undrained records must appear in Losses.
 func TestLostEndAndRot(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openWithStream(t, crashConfig(p), 2)
@@ -84,14 +84,14 @@ func TestLostEndAndRot(t *testing.T) {
 	s.Close()
 	s = openStore(t, crashConfig(p.Crash(1, vfstest.Tear{Sector: 4096, Unsynced: vfstest.Lost})))
 	defer s.Close()
-	s.Log(pid(0)).Release(2) // the centre has one of the three
+	s.Log(pid(0)).Release(2) // the upstream has one of the three
 	await.NoError(t, s.SetWithoutReplicas())
 	s.findLosses()
 	if got := fmt.Sprint(ranges(s)); got != "[a/0 2-3]" {
-		t.Errorf("lost are %s, want [a/0 2-3]", got)
+		t.Errorf("got losses %s, want [a/0 2-3]", got)
 	}
 	if end := s.Log(pid(0)).EndOffset(); end != 2 {
-		t.Errorf("the log continues at %d, want 2: behind the drained records", end)
+		t.Errorf("the log continues at %d, want 2: after the drained records", end)
 	}
 
 	mustAppend(t, s.Log(pid(1)), "rots")
@@ -109,17 +109,17 @@ func TestLostEndAndRot(t *testing.T) {
 		}
 	}
 	if got := fmt.Sprint(ranges(s)); got != "[a/0 2-3 a/1 0-0]" {
-		t.Errorf("lost are %s, want [a/0 2-3 a/1 0-0]", got)
+		t.Errorf("got losses %s, want [a/0 2-3 a/1 0-0]", got)
 	}
 }
 
-// The end of a log is lost, and the witness is too old to prove it. A drain cursor or a log start
-// behind the end proves it. The log then continues at that offset, also after restarts.
+// The end of a log is lost, and the manifest is too old to show it. A drain cursor or log start offset beyond
+// the end proves the loss instead. The log must then continue at that offset, even after restarts.
 func TestLostEndProvenByFacts(t *testing.T) {
 	nothing := func(*Log) {}
 	for _, c := range []struct {
 		proof         string
-		before, after func(*Log) // the loss
+		before, after func(*Log) // called before and after the loss
 		proven        bool
 	}{
 		{"none", nothing, nothing, false},
@@ -167,8 +167,8 @@ func TestLostEndProvenByFacts(t *testing.T) {
 	}
 }
 
-// The oldest segment file is missing. It had the beginning of every log, so that no log has a
-// gap. Verify still reports a problem.
+// The oldest segment file is missing. It held the start of every log, so no log has a gap, but Verify must
+// still report a problem.
 func TestVerifyReportsMissingFile(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
@@ -187,10 +187,10 @@ func TestVerifyReportsMissingFile(t *testing.T) {
 	}
 }
 
-// Undrained records are dropped to make room. The power fails before each operation. The number
-// of dropped records is right afterwards.
+// Undrained records are dropped to make space, and the power is cut before each operation in turn. The count
+// of dropped records must be correct afterward.
 func TestPowerCutCountsDropped(t *testing.T) {
-	var noModel struct{} // the script has no state that is compared
+	var noModel struct{} // the script has no state to compare
 	script := func(fsys vfs.FS) error {
 		s, err := Open(crashConfig(fsys))
 		if err != nil {
@@ -202,7 +202,7 @@ func TestPowerCutCountsDropped(t *testing.T) {
 		if err := s.PutStream(c); err != nil {
 			return err
 		}
-		for i := range 90 { // their pages have little or no padding for facts
+		for i := range 90 { // their pages have little or no padding for state entries
 			if err := appendValue(s, s.Log(pid(0)), t, padded(i, 3700+i*37%230)); err != nil {
 				return err
 			}

@@ -27,23 +27,26 @@ import (
 
 // OpenReport is the result of opening a store.
 type OpenReport struct {
-	Segments int           // live ones
-	Scanned  int           // of these, read from front to back
-	Damaged  int           // places where flash lost confirmed commits
-	Clean    bool          // the store was closed, and nothing was written since
+	Segments int           // number of live segments
+	Scanned  int           // how many of them were scanned in full
+	Damaged  int           // number of places where the disk lost acknowledged commits
+	Clean    bool          // the store was closed cleanly and has not been written to since
 	Took     time.Duration // wall clock
 }
 
-// Opened returns the report of the last Open.
+// Opened returns the report from opening the store.
 func (s *Store) Opened() OpenReport { return s.opened }
 
-// lockFile is held while a store is open.
+// lockFile is locked while a store is open.
 const lockFile = "lock"
 
-// Open opens the store in cfg.Dir, or makes one. After a crash it reads one
-// page of every sealed segment and packed file, and scans the last segment of each lane. A commit that a
-// power cut tore there was never confirmed. Open fails with ErrInUse if
-// another process has the store, and with the disk's error if it can't read what it needs: that proves no loss.
+// Open opens the store in cfg.Dir, creating it if necessary. After a crash, it reads one page of every sealed
+// segment and packed file and scans the last segment of each lane. A commit at the end that was torn by a
+// power failure was never acknowledged.
+//
+// Open returns [ErrInUse] if another process has the store open, [ErrFormat] if this version cannot read it,
+// and [ErrForeign] if all segments belong to another store. If it cannot read something it needs, it returns
+// the file system's error, since a read error does not prove that data is lost.
 func Open(cfg Config) (*Store, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
@@ -68,7 +71,7 @@ func Open(cfg Config) (*Store, error) {
 	if err := s.open(); err != nil {
 		s.closeFiles()
 		if errors.Is(err, syscall.EIO) {
-			err = fmt.Errorf("%w; check the disk's contacts and power, and if a sector stays bad, copy the disk with ddrescue", err)
+			err = fmt.Errorf("%w; check the disk's connection and power, and if a sector stays bad, copy the disk with ddrescue", err)
 		}
 		return nil, fmt.Errorf("open store %s: %w", cfg.Dir, err)
 	}
@@ -86,7 +89,7 @@ func (s *Store) open() error {
 	if err := s.fs.MkdirAll(s.cfg.segmentDir()); err != nil {
 		return err
 	}
-	// An earlier process may have ended before it synced the names of folders that it made.
+	// An earlier process may have exited before syncing the directories it created.
 	for _, dir := range []string{filepath.Dir(s.cfg.Dir), s.cfg.Dir, s.cfg.segmentDir()} {
 		if err := s.fs.SyncDir(dir); err != nil {
 			return err
@@ -121,31 +124,32 @@ func (s *Store) open() error {
 	return s.saveStart()
 }
 
-// checkFacts refuses facts that this version would miss or overwrite.
+// checkFacts rejects state entries that this version would ignore or overwrite.
 func (s *Store) checkFacts() error {
 	if keys := s.state.Keys("dropped/"); len(keys) > 0 {
-		return fmt.Errorf("fact %s: %w", keys[0], ErrFormat)
+		return fmt.Errorf("state entry %s: %w", keys[0], ErrFormat)
 	}
 	if b := s.state.Get(lossesKey); len(b) > 0 && msgpack.Unmarshal(b, new([]loss)) != nil {
-		return fmt.Errorf("fact %s: %w", lossesKey, ErrFormat)
+		return fmt.Errorf("state entry %s: %w", lossesKey, ErrFormat)
 	}
 	return nil
 }
 
-// replaceWitness replaces a missing witness. It takes the store ID from the segments: then nothing proves
-// that the journal is complete. A new store gets a random ID.
+// replaceWitness creates a replacement for a missing manifest. It takes the store ID from the segments, in
+// which case nothing proves that the journal is complete. A new store gets a random ID.
 func (s *Store) replaceWitness(why error) (w *witness, err error) {
 	w = &witness{}
 	if w.Store, s.witnessMissing, err = s.storeOfFiles(); err != nil || s.witnessMissing {
-		s.log.Error("without the witness the journal may be incomplete: all partitions count as unclean", incident.DiskDamage.Attr(), "error", why)
+		s.log.Error("without the manifest the journal may be incomplete: all partitions are marked unclean", incident.DiskDamage.Attr(), "error", why)
 		return w, err
 	}
 	_, err = rand.Read(w.Store[:])
 	return w, err
 }
 
-// storeOfFiles returns the store ID that most segments have, or else that of a packed file: files of other stores may have
-// been copied here. ok is false if there are none.
+// storeOfFiles returns the store ID found in the most segments, falling back to that of a packed file. It
+// goes by majority because files from other stores may have been copied in. ok is false if there are no
+// files.
 func (s *Store) storeOfFiles() (id segment.StoreID, ok bool, err error) {
 	names, err := s.fs.List(s.cfg.segmentDir())
 	if err != nil {
@@ -190,10 +194,10 @@ func (s *Store) storeOfFiles() (id segment.StoreID, ok bool, err error) {
 	return id, false, nil
 }
 
-// saveStart makes the new incarnation and the findings of this start durable.
+// saveStart makes the new incarnation and the results of recovery durable.
 func (s *Store) saveStart() error {
 	s.incarnation++
-	if s.factsLane().needed.Load() > 0 { // else there is nothing yet that could be lost
+	if s.factsLane().needed.Load() > 0 { // otherwise there is nothing to lose yet
 		s.state.Put(startsKey, binary.BigEndian.AppendUint64(nil, s.incarnation))
 	}
 	err := s.SaveFacts()
@@ -202,11 +206,11 @@ func (s *Store) saveStart() error {
 		return err
 	}
 	failure := s.writeWitness(false)
-	if failure != nil && !(isStored && noSpace(failure)) { // else the next start would have the same incarnation
+	if failure != nil && !(isStored && noSpace(failure)) { // the next Open would reuse this incarnation
 		return failure
 	}
 	if err = errors.Join(err, failure); err != nil {
-		s.log.Warn("flash is full: the findings of this start are not stored, and the next start repeats the search", "error", err)
+		s.log.Warn("the disk is full: the results of recovery were not saved, so the next start will repeat it", "error", err)
 	}
 	return nil
 }
@@ -225,7 +229,7 @@ func readSlot(fsys vfs.FS, path string, fn func(f vfs.File, size int64) error) e
 	return fn(f, size)
 }
 
-// slotInfo describes a segment file by its footer, or else its header.
+// slotInfo describes a segment file, based on its footer or, failing that, its header.
 type slotInfo struct {
 	slot    uint32
 	size    int64
@@ -235,16 +239,16 @@ type slotInfo struct {
 	age     int64
 	lane    uint8
 	sealed  bool
-	logs    []logRange // of sealed ones
+	logs    []logRange // sealed segments only
 	spare   bool       // never used
 	damaged error      // why the segment can't be used, or nil
 
-	hasNoLane bool // the lane is unknown: see findLanes
+	hasNoLane bool // the lane is unknown; see findLanes
 }
 
-const openWorkers = 8 // parallel small reads are slightly faster on slow cards
+const openWorkers = 8 // parallel small reads are slightly faster on slow SD cards
 
-// recover finds the segments on flash, and recovers every lane from them.
+// recover finds the segments on disk and recovers every lane from them.
 func (s *Store) recover() error {
 	slots, err := s.listSlots()
 	if err != nil {
@@ -264,21 +268,21 @@ func (s *Store) recover() error {
 		case f.spare:
 			s.recycle(f)
 		case f.damaged != nil:
-			s.log.Error("a segment file can't be used; it is not changed", "file", slotName(f.slot), "error", f.damaged)
+			s.log.Error("a segment file can't be used and is left unchanged", "file", slotName(f.slot), "error", f.damaged)
 			if errors.Is(f.damaged, ErrForeign) {
 				foreign = slotName(f.slot)
 			} else {
-				s.newestID = max(s.newestID, f.id) // a later start may find the file's lane, and must not find the ID twice
+				s.newestID = max(s.newestID, f.id) // don't reuse the ID, since a later Open may identify the file's lane
 			}
 		case int(f.lane) >= len(s.lanes):
-			return fmt.Errorf("%s is of lane %d, this version knows %d lanes: it was written by a newer one", slotName(f.slot), f.lane, len(s.lanes))
+			return fmt.Errorf("%s belongs to lane %d, but this version has only %d lanes: it was written by a newer version", slotName(f.slot), f.lane, len(s.lanes))
 		default:
 			byLane[f.lane] = append(byLane[f.lane], f)
 			s.newestID = max(s.newestID, f.id)
 		}
 	}
 	if foreign != "" && s.newestID == 0 {
-		return fmt.Errorf("%s: %w, and there is none of this store: move these files away, or restore the missing ones", foreign, ErrForeign)
+		return fmt.Errorf("%s: %w, and no segment belongs to this one: move these files away, or restore the missing ones", foreign, ErrForeign)
 	}
 	if err := s.recoverLanes(byLane, bySlot); err != nil {
 		return err
@@ -296,7 +300,7 @@ func (s *Store) recover() error {
 // recycle returns the slot of an empty segment to the pool.
 func (s *Store) recycle(f slotInfo) {
 	if f.size != s.cfg.SegmentBytes {
-		s.pool.discard(f.slot, f.size) // made when segments had another size
+		s.pool.discard(f.slot, f.size) // created with a different segment size
 		return
 	}
 	if f.sealed {
@@ -305,8 +309,8 @@ func (s *Store) recycle(f slotInfo) {
 	s.pool.put(f.slot)
 }
 
-// recoverLanes replays the last segment of every lane. Then it adds the older segments
-// that are live according to the snapshots there.
+// recoverLanes replays the last segment of every lane, then adds the older segments that its snapshots list
+// as live.
 func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) error {
 	last := make([]*replay, len(s.lanes))
 	for i, l := range s.lanes {
@@ -317,7 +321,7 @@ func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) er
 		}
 	}
 	for _, r := range last {
-		if r != nil { // a segment whose first commit failed may be in no file, and its ID would count as expired
+		if r != nil { // a segment whose first commit failed may not be in any file, and its ID would count as expired
 			s.newestID = max(s.newestID, r.snapshot.Last)
 		}
 	}
@@ -339,9 +343,9 @@ func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) er
 	return nil
 }
 
-// findForeign marks segments of other stores, and duplicates, as damaged. A footer has no
-// store ID. So the header is read as well if the first commit does not follow the last one
-// of the segment before.
+// findForeign marks duplicate segments and those from other stores as damaged. Footers do not contain the
+// store ID, so it also reads the header of any segment whose first commit does not follow the previous
+// segment's last.
 func (s *Store) findForeign(files []slotInfo) {
 	slices.SortFunc(files, func(a, b slotInfo) int { return cmp.Or(cmp.Compare(a.lane, b.lane), cmp.Compare(a.id, b.id)) })
 	before := slotInfo{}
@@ -351,7 +355,7 @@ func (s *Store) findForeign(files []slotInfo) {
 			continue
 		}
 		if f.lane == before.lane && f.id == before.id {
-			f.damaged = fmt.Errorf("%s has the same segment", slotName(before.slot))
+			f.damaged = fmt.Errorf("%s holds the same segment", slotName(before.slot))
 			continue
 		}
 		if !f.sealed || f.first == before.last+1 {
@@ -365,7 +369,7 @@ func (s *Store) findForeign(files []slotInfo) {
 			}
 			return err
 		})
-		if err != nil || f.damaged == nil { // it is of this store, or only its footer can be read
+		if err != nil || f.damaged == nil { // it belongs to this store, or only its footer is readable
 			before = *f
 		}
 	}
@@ -387,7 +391,7 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 			s.pool.nextSlot = max(s.pool.nextSlot, slot+1)
 		} else if file, ok := parsePackName(name); ok {
 			packs = append(packs, file)
-		} else if strings.HasSuffix(name, tmpSuffix) { // left by a power cut
+		} else if strings.HasSuffix(name, tmpSuffix) { // left over from a power failure
 			if err := s.fs.Remove(filepath.Join(dir, name)); err != nil {
 				return nil, err
 			}
@@ -402,7 +406,7 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 					out[i].size = size
 					return s.readSlotHead(&out[i], file)
 				})
-				if errors.Is(errs[w], fs.ErrNotExist) { // a running gateway has deleted it, while an Inspector reads the store
+				if errors.Is(errs[w], fs.ErrNotExist) { // deleted by a running gateway while an Inspector reads the store
 					out[i].size, errs[w] = -1, nil
 				}
 			}
@@ -455,7 +459,7 @@ func (s *Store) readSlotHead(f *slotInfo, file vfs.File) error {
 	return nil
 }
 
-// findLanes finds the lanes of segments that lost their headers.
+// findLanes determines the lanes of segments that have lost their headers.
 func (s *Store) findLanes(files []slotInfo) error {
 	partitions := map[uint32]uint8{}
 	for ref, g := range s.refs {
@@ -473,7 +477,7 @@ func (s *Store) findLanes(files []slotInfo) error {
 		}
 		err := s.findLane(f, partitions)
 		for _, before := range files {
-			if err != nil && before.sealed && before.last+1 == f.first { // f continues its journal
+			if err != nil && before.sealed && before.last+1 == f.first { // f continues that segment's journal
 				f.lane, err = before.lane, nil
 			}
 		}
@@ -485,8 +489,8 @@ func (s *Store) findLanes(files []slotInfo) error {
 	return nil
 }
 
-// logRange is the part of one partition in a segment, as in the footer's summary. Only Open
-// uses it.
+// logRange describes one partition's records in a segment, as listed in the footer's summary. It is only used
+// by Open.
 type logRange struct {
 	ref                            uint32
 	base, next, bytes, truncatedTo int64
@@ -501,8 +505,8 @@ func summarize(x segment.Index) []logRange {
 	return out
 }
 
-// neverWritten reports whether a file with an empty first page is empty. It reads only some of the
-// pages, since segments are written from the front.
+// neverWritten reports whether a file whose first page is all zeros is entirely empty. It only samples a few
+// pages, since segments are written front to back.
 func neverWritten(f vfs.File, size int64) (bool, error) {
 	page := make([]byte, segment.PageSize)
 	for at := int64(segment.PageSize); at+segment.PageSize <= size; at *= 2 {

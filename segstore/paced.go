@@ -7,16 +7,18 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Reads from flash delay commits: a card does one thing at a time, and Linux prefers reads to writes. So reads for
-// clients are paced. Records in memory are read at once. Others are read one after the other, in small pieces. While
-// the store is busy with commits, a piece is read behind one of them, and then the card is left to commits for a while.
+// Disk reads delay commits, because an SD card does one thing at a time and Linux prioritizes reads over
+// writes. Reads on behalf of clients are therefore paced. Records that are in memory are read immediately;
+// all others are read serially, in small chunks. While the store is busy committing, each chunk is read right
+// after a commit, and then the disk is left to commits for a while.
 const (
 	pacedPieceBytes = 64 << 10
-	pacedRest       = 12                     // that while, relative to the duration of the piece
-	pacedWaitMax    = 500 * time.Millisecond // for each of both waits, so that readers always make progress
+	pacedRest       = 12                     // length of that pause, as a multiple of the time the chunk took
+	pacedWaitMax    = 500 * time.Millisecond // cap on each of the two waits, so that readers always make progress
 )
 
-// ReadPaced is like Read, but lets commits go first if the records are not in memory.
+// ReadPaced is like [Log.Read] and returns the same errors, but gives commits priority if the records are not
+// in memory.
 func (l *Log) ReadPaced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	return l.readTo(func() bounds {
 		b := l.visible()
@@ -25,13 +27,13 @@ func (l *Log) ReadPaced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	}, offset, buf, sizeMax)
 }
 
-// pacer is the queue of paced reads from flash.
+// pacer serializes paced disk reads.
 type pacer struct {
-	turn chan struct{} // has a value while a read is under way
-	rest time.Time     // until then the card is left to commits, if there are any
+	turn chan struct{} // semaphore, held during a read
+	rest time.Time     // until this time, commits (if any) have the disk to themselves
 }
 
-// readAt is like f.ReadAt.
+// readAt is like f.ReadAt, but optionally paces the read.
 func (s *Store) readAt(f vfs.File, b []byte, off int64, isPaced bool) error {
 	if !isPaced {
 		_, err := f.ReadAt(b, off)
@@ -63,7 +65,7 @@ func (s *Store) isCommitting() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushed.Load() != nil })
 }
 
-// awaitCommits waits until the commits that are being written are on flash, for pacedWaitMax at most.
+// awaitCommits waits up to pacedWaitMax for the commits in progress to reach the disk.
 func (s *Store) awaitCommits() {
 	expired := time.After(pacedWaitMax)
 	for _, l := range s.lanes {

@@ -10,7 +10,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Commits stay fast while clients read old records from a slow card, and the clients make progress.
+// Commits stay fast while clients read old records from a slow disk, and the clients still make progress.
 func TestPacedReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		card := vfstest.NewSlowCard(vfstest.NewPowerCut())
@@ -54,7 +54,7 @@ func TestPacedReads(t *testing.T) {
 			reads += <-read
 		}
 		if beside > alone*5/4 || reads < 4 {
-			t.Errorf("100 commits took %s beside readers and %s alone, and %d reads were made; want at most a quarter more time, and progress", beside, alone, reads)
+			t.Errorf("100 commits took %s with readers and %s without, and %d reads were made; want at most a quarter more time, and progress", beside, alone, reads)
 		}
 		if err := s.Close(); err != nil {
 			t.Error(err)

@@ -11,65 +11,67 @@ import (
 	"cistern/segstore/segment"
 )
 
-// pack is a packed file of a log. Packs may overlap each other and the journal: all copies of a batch are identical.
+// pack is a packed file belonging to a log. Packs may overlap each other and the journal, since all copies of
+// a batch are identical.
 type pack struct {
 	packed.Header
 	name fileName
 
-	// next is the offset up to which the file's records belong to the log. It is below Header.Next if the log was
-	// truncated after the file was written. Log.mu guards it.
+	// next is the offset up to which the file's records belong to the log. It is lower than Header.Next if
+	// the log was truncated after the file was written. Guarded by Log.mu.
 	next int64
 
 	verified atomic.Bool // this process has read the whole file back from the disk
-	damaged  atomic.Bool // a read has failed: the file does not replace any other copy, and is rewritten when all its records can be read
+	damaged  atomic.Bool // a read failed; the file replaces no other copy, and is rewritten once all its records are readable
 
-	keepUntil time.Duration // Clock.Mono: of a pack that another one replaces; see settleTime. Log.mu guards it
-	retryAt   atomic.Int64  // Clock.Mono: see mergeOverlaps
+	keepUntil time.Duration // Clock.Mono time until which a replaced pack is kept (see settleTime); guarded by Log.mu
+	retryAt   atomic.Int64  // Clock.Mono time; see mergeOverlaps
 }
 
 const (
 	packSuffix = ".pack"
-	// Data format 1 had patches only, in a format of their own: see packed.Header.IsVersion1.
+	// Data format 1 had only patches, which used their own file format; see packed.Header.IsVersion1.
 	version1PatchSuffix = ".patch"
 )
 
-// diskBytes returns the space that the file takes. File systems allocate whole pages.
+// diskBytes returns the file's size on disk, rounded up to whole pages.
 func (p *pack) diskBytes() int64 { return segment.PageAlign(p.Size()) }
 
-// packSet has the packed files of one log. Log.mu guards it.
+// packSet holds the packed files of one log. It is guarded by Log.mu.
 type packSet struct {
-	live    []*pack // by First
-	end     int64   // no live pack has this offset or a higher one
-	retired []*pack // not read any more, but still on disk
+	live    []*pack // sorted by First
+	end     int64   // all offsets in live packs are below this
+	retired []*pack // no longer read, but still on disk
 	writing bool    // a file is being written
 
-	// changes counts changes of live. Records move from the journal to packs, and between packs, so a read that has
-	// failed is repeated if this has changed meanwhile.
+	// changes counts modifications of live. Records move from the journal to packs and between packs, so a
+	// failed read is retried if the counter changed while it ran.
 	changes uint64
 
-	// A packed file outlives the segment that has the frame of a truncation, so the log's start fact has the cuts
-	// that still hide records of a file. They are sorted by generation, and by offset too.
+	// A packed file can outlive the segment that holds a truncation frame, so cuts that still hide records in
+	// some file are saved in the log's start entry. They are sorted by both generation and offset.
 	cuts []cut
-	// The journal has freed records below this offset because packs have them. Then records that Open can't find
-	// behind the log's stored start are lost, and have not expired.
+	// The journal has freed the records below this offset because they are in packs. If Open cannot find such
+	// records above the log's stored start offset, they are lost rather than expired.
 	reliedOn int64
 
-	missing        []offsets   // what Open could not find or read; constant after that
-	segmentsAtOpen []heldRange // what the journal has; only Open uses it
+	missing        []offsets   // ranges that Open could not find or read; immutable afterward
+	segmentsAtOpen []heldRange // ranges held by the journal; only used by Open
 }
 
 // offsets is the range of offsets from first to next-1.
 type offsets struct{ first, next int64 }
 
-// cut is a truncation or restart of a log. It removes the records from offset on from the files of all older generations.
+// cut is a truncation or reset of a log. It hides the records at and after offset in the files of all older
+// generations.
 type cut struct {
-	generation uint64 // Log.truncations after it
+	generation uint64 // value of Log.truncations after the cut
 	offset     int64
 }
 
 func (c cut) hides(p *pack) bool { return p.Generation < c.generation && p.Next > c.offset }
 
-// addCut notes a cut. It may be known already, since Open finds cuts both in frames and in the start fact.
+// addCut records a cut. It may already be known, since Open finds cuts both in frames and in the start entry.
 func (ps *packSet) addCut(c cut) {
 	covers := func(a, b cut) bool { return a.generation >= b.generation && a.offset <= b.offset }
 	if slices.ContainsFunc(ps.cuts, func(known cut) bool { return covers(known, c) }) {
@@ -108,7 +110,7 @@ func (ps *packSet) validEnd(p *pack) int64 {
 	return next
 }
 
-// add makes a pack readable, up to the cuts that were made since it was begun.
+// add makes a pack available to readers, subject to any cuts made since writing it began.
 func (ps *packSet) add(p *pack) {
 	p.next = ps.validEnd(p)
 	i, _ := slices.BinarySearchFunc(ps.live, p.First+1, func(q *pack, first int64) int { return cmp.Compare(q.First, first) })
@@ -117,7 +119,7 @@ func (ps *packSet) add(p *pack) {
 	ps.changes++
 }
 
-// retire stops reading the packs for which gone returns true, and returns them.
+// retire withdraws the packs for which gone returns true from readers, and returns them.
 func (ps *packSet) retire(gone func(*pack) bool) []*pack {
 	before := len(ps.retired)
 	ps.end = 0
@@ -135,7 +137,8 @@ func (ps *packSet) retire(gone func(*pack) bool) []*pack {
 	return ps.retired[before:]
 }
 
-// coveredTo returns the offset up to which the packs for which ok returns true have all records from first on.
+// coveredTo returns the end of the contiguous range starting at first that is covered by packs for which ok
+// returns true.
 func (ps *packSet) coveredTo(first int64, ok func(*pack) bool) int64 {
 	if first >= ps.end {
 		return first
@@ -154,20 +157,20 @@ func (ps *packSet) coveredTo(first int64, ok func(*pack) bool) int64 {
 // isReliable reports whether other copies of a pack's records may be deleted.
 func (p *pack) isReliable() bool { return p.verified.Load() && !p.damaged.Load() }
 
-// isPacked reports whether reliable packs have all of these records that have not expired.
+// isPacked reports whether all unexpired records in r are in reliable packs.
 func (l *Log) isPacked(r offsets) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.packs.coveredTo(max(r.first, l.start), (*pack).isReliable) >= r.next
 }
 
-// packView is a live pack, and its offsets that belong to the log at one moment.
+// packView is a live pack together with a point-in-time view of which of its offsets belong to the log.
 type packView struct {
 	*pack
 	offsets offsets
 }
 
-// packsIn returns the live packs that have records of a range, by their first offset.
+// packsIn returns the live packs that overlap r, sorted by first offset.
 func (l *Log) packsIn(r offsets) (found []packView) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -185,7 +188,8 @@ func (l *Log) packsIn(r offsets) (found []packView) {
 	return found
 }
 
-// cutPacks removes the records from offset on from the log's packs, after l.truncations was raised. The mutex is held.
+// cutPacks removes the records at and after offset from the log's packs. l.mu must be held, and l.truncations
+// must already have been incremented.
 func (l *Log) cutPacks(offset int64) {
 	l.packs.addCut(cut{l.truncations, offset})
 	l.packs.reliedOn = min(l.packs.reliedOn, offset)
@@ -195,7 +199,8 @@ func (l *Log) cutPacks(offset int64) {
 	l.forgetCuts()
 }
 
-// forgetCuts forgets the cuts that hide no records of any file, and reports whether there were some. The mutex is held.
+// forgetCuts removes the cuts that no longer hide records in any file, and reports whether there were any.
+// l.mu must be held.
 func (l *Log) forgetCuts() bool {
 	ps := &l.packs
 	if ps.writing || l.store.hasUnreadablePacks {
@@ -208,8 +213,8 @@ func (l *Log) forgetCuts() bool {
 	return len(ps.cuts) < before
 }
 
-// freeEmptyPacks frees the packs whose records have all expired or were truncated. Call it after storeStart: the files
-// are removed when the new start is durable. The mutex is held.
+// freeEmptyPacks frees the packs whose records have all expired or been truncated. Call it after storeStart,
+// because the files are removed once the new start offset is durable. l.mu must be held.
 func (l *Log) freeEmptyPacks() {
 	for _, p := range l.packs.retire(func(p *pack) bool { return p.next <= max(p.First, l.start) }) {
 		l.freePack(p)
@@ -220,7 +225,7 @@ func (l *Log) freeEmptyPacks() {
 func (l *Log) freePack(p *pack) {
 	l.store.files.forget(p.name)
 	l.store.pool.freePack(p.name, p.diskBytes(), func() {
-		l.store.files.forget(p.name) // a late reader may have opened it again
+		l.store.files.forget(p.name) // a late reader may have reopened it
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.packs.retired = slices.DeleteFunc(l.packs.retired, func(q *pack) bool { return q == p })
@@ -230,8 +235,8 @@ func (l *Log) freePack(p *pack) {
 	})
 }
 
-// freeReplacedPacks frees the packs that newer ones have replaced, if they were to be kept until a time (Clock.Mono)
-// before this one. It reports whether there were some.
+// freeReplacedPacks frees the replaced packs whose grace period ends no later than until (a Clock.Mono time).
+// It reports whether there were any.
 func (s *Store) freeReplacedPacks(until time.Duration) (freed bool) {
 	for _, l := range s.lanes {
 		for _, g := range s.logsOf(l) {
@@ -248,16 +253,16 @@ func (s *Store) freeReplacedPacks(until time.Duration) (freed bool) {
 	return freed
 }
 
-// packedSize is about the size of some packed records.
+// packedSize is the approximate size of a set of packed records.
 type packedSize struct {
 	records    int64
-	raw        int64 // bytes, uncompressed
-	compressed int64 // bytes in their files
-	disk       int64 // the same in whole pages
+	raw        int64 // uncompressed bytes
+	compressed int64 // bytes in the files
+	disk       int64 // like compressed, but with files rounded up to whole pages
 }
 
-// packedFrom returns the size of the records in the log's packs, from an offset on. Those with several copies count once.
-// The mutex is held.
+// packedFrom returns the size of the log's packed records at and after offset. Records with several copies
+// are counted once. l.mu must be held.
 func (l *Log) packedFrom(offset int64) (size packedSize) {
 	for _, p := range l.packs.live {
 		records := max(0, p.next-max(offset, p.First))

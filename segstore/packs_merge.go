@@ -9,21 +9,25 @@ import (
 	"time"
 )
 
-// Packs are merged in two ways, both by reading the log and writing a new pack. A pass takes in the small packs before
-// its records, which bounds the number of files. And groups of damaged or overlapping packs are rewritten as one.
+// Packs are merged in two ways, both of which read the log and write a new pack. A repacking pass absorbs the
+// small packs that precede its records, which bounds the number of files. In addition, each group of damaged
+// or overlapping packs is rewritten as a single pack.
 
-// largePackBytes returns the size from which on a pack is not merged any more. Merging costs writes, and each file costs a
-// read at the start. So a store may have about a thousand files, or one for each half of a segment if that is more.
+// largePackBytes returns the size at which a pack is no longer merged. Merging costs writes, while every file
+// costs a read at startup. As a compromise, a store may have about a thousand files, or one per half segment
+// if that is more.
 func (s *Store) largePackBytes() int64 {
 	const files, least = 1024, 256 << 10
 	return min(max(s.pool.maxBytes/files, least), s.cfg.SegmentBytes/2)
 }
 
-// smallPacksBefore returns the records of the packs that a new one should replace. The new one begins at first, and will
-// have about size bytes of its own. room is the space that merging may take; it is reduced.
+// smallPacksBefore returns the record ranges of the packs that a new pack should absorb. The new pack starts
+// at first and will have about size bytes of its own. *space is the space available for merging, and is
+// reduced by the amount used.
 //
-// A pack is merged if it has at most twice the bytes of all behind it. So the sizes of a log's small packs fall
-// geometrically: there are only a few, and a record is copied only a few times before it rests in a large one.
+// A pack is merged if it is at most twice as large as everything after it. The sizes of a log's small packs
+// therefore decrease geometrically, so there are only a few of them, and a record is copied only a few times
+// before it ends up in a large pack.
 func (l *Log) smallPacksBefore(first, size int64, room *int64) (ranges []agedRange) {
 	fileBytes := l.store.cfg.SegmentBytes
 	for _, p := range slices.Backward(l.packsIn(offsets{0, first})) {
@@ -43,7 +47,7 @@ func (l *Log) smallPacksBefore(first, size int64, room *int64) (ranges []agedRan
 
 // agedRanges returns the live records of a pack, block by block.
 func (l *Log) agedRanges(p packView) (ranges []agedRange) {
-	index, _ := l.store.blocksOf(p.pack) // reading the records fails too, unless they have another copy
+	index, _ := l.store.blocksOf(p.pack) // on error, reading the records fails too, unless there is another copy
 	for at := p.offsets.first; at < p.offsets.next; {
 		b, ok := blockAt(index, at, p.Next)
 		if !ok || p.IsVersion1() {
@@ -55,12 +59,13 @@ func (l *Log) agedRanges(p packView) (ranges []agedRange) {
 	return ranges
 }
 
-// overlaps returns the first group of a log's packs that should be rewritten as one: a damaged pack and its patches, patches that
-// follow each other, or packs that a crash has left together with their replacement.
+// overlaps returns the log's first group of packs that should be rewritten as one: a damaged pack and its
+// patches, consecutive patches, or packs that a crash left next to their replacement.
 func (l *Log) overlaps() []packView {
 	s, now := l.store, l.store.cfg.Clock.Mono()
 	isDue := func(p packView) bool {
-		// Until a checkpoint has the producers of its batches, a start must be able to tell that it is a patch: see Patched.
+		// Until a checkpoint covers the producers of its batches, a patch must remain recognizable after a
+		// restart; see Patched.
 		isNewPatch := p.IsPatch && s.since(max(p.CreatedAge, s.ageBase)) < settleTime
 		return !isNewPatch && now >= time.Duration(p.retryAt.Load())
 	}
@@ -89,7 +94,8 @@ func (s *Store) hasOverlaps() bool {
 	return slices.ContainsFunc(s.Logs(), func(g *Log) bool { return g.overlaps() != nil })
 }
 
-// mergeOverlaps rewrites one group of overlapping packs, and reports whether it found one. That repairs a damaged pack for good.
+// mergeOverlaps rewrites one group of overlapping packs and reports whether it found one. This permanently
+// repairs a damaged pack.
 func (s *Store) mergeOverlaps(ctx context.Context) bool {
 	s.repacker.lock <- struct{}{}
 	defer s.repacker.release()
@@ -122,7 +128,8 @@ func (s *Store) mergeOverlaps(ctx context.Context) bool {
 	return false
 }
 
-// retireCopies retires the packs of a group that newer ones cover, and reports whether there were some. That writes nothing.
+// retireCopies retires the packs in a group that are covered by newer ones, and reports whether there were
+// any. It writes nothing.
 func (w *packWriter) retireCopies(group []packView) (retired bool) {
 	for _, p := range group {
 		w.verifyOld(p.pack)

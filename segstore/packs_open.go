@@ -15,14 +15,15 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// foundPack is a packed file as Open finds it.
+// foundPack is a packed file found by Open.
 type foundPack struct {
 	*pack
 	size int64
 	err  error // why its header can't be used
 }
 
-// allocated returns the space that the file takes. One that was cut short counts in full, as it does when it is removed.
+// allocated returns the space the file is accounted for. A truncated file counts at its full size, as it does
+// when it is removed.
 func (f *foundPack) allocated() int64 {
 	if f.err != nil {
 		return segment.PageAlign(f.size)
@@ -66,7 +67,8 @@ func (s *Store) readPackHeaders(names []fileName) []foundPack {
 
 var errForeignPack = errors.New("the file belongs to another store")
 
-// addLogsOfPacks makes the logs that only their packs know of: the disk has lost the journal of their lane.
+// addLogsOfPacks creates the logs that are known only from their packs because the disk has lost their lane's
+// journal.
 func (s *Store) addLogsOfPacks() error {
 	for _, f := range s.foundPacks {
 		if f.err != nil && f.err != errForeignPack && !provesDamage(f.err) {
@@ -79,7 +81,7 @@ func (s *Store) addLogsOfPacks() error {
 	return nil
 }
 
-// loadPacks gives the logs their packs, when the journal has been replayed.
+// loadPacks attaches the packs to their logs after the journal has been replayed.
 func (s *Store) loadPacks() {
 	for _, g := range s.refs {
 		g.loadCuts()
@@ -101,7 +103,7 @@ func (s *Store) loadPacks() {
 	}
 }
 
-// loadCuts adds the cuts of the log's start fact to those that the replay has found.
+// loadCuts adds the cuts in the log's start entry to those found during replay.
 func (l *Log) loadCuts() {
 	noted := parseLogStart(l.store.state.Get(startKey(l.Partition())))
 	l.packs.reliedOn = noted.reliedOn
@@ -116,20 +118,21 @@ func (l *Log) loadCuts() {
 	l.truncations = max(l.truncations, noted.truncations)
 }
 
-// mayKeepPatch reports whether a patch still belongs to the log. If the disk has lost the log's end, other records will get
-// these offsets. Format 1 stored no cuts, so only the leader epoch shows whether its patches were truncated.
+// mayKeepPatch reports whether a patch still belongs to the log. If the disk has lost the end of the log,
+// those offsets will be assigned to other records. Format 1 did not store cuts, so only the leader epoch
+// reveals whether its patches were truncated.
 func (l *Log) mayKeepPatch(p *pack) bool {
 	next := l.packs.validEnd(p)
 	return next <= l.end && (!p.IsVersion1() || l.ofEpoch(p.First, next, p.LastEpoch))
 }
 
-// restoreEnd moves the log's end behind its packs, if the disk has lost more of the journal than was not repacked yet.
-// Otherwise the loss of two or three segments would cost the whole backlog.
+// restoreEnd advances the log's end offset past its packs if the journal has lost so much that it ends before
+// they do. Without this, losing two or three segments would cost the entire backlog.
 func (l *Log) restoreEnd() {
 	if l.packs.end <= l.end || l.removed.Load() {
 		return
 	}
-	l.store.log.Error("the journal ends before the packed files of a log: the log continues behind these, and later records are lost", incident.DiskDamage.Attr(),
+	l.store.log.Error("the journal ends before a log's packed files do: the log continues after them, and later records are lost", incident.DiskDamage.Attr(),
 		"partition", l.Partition(), "journalEnd", l.end, "end", l.packs.end)
 	for _, p := range l.packs.live {
 		if p.next > l.end && p.LastEpoch != l.epochs.last() {
@@ -140,9 +143,9 @@ func (l *Log) restoreEnd() {
 	l.lane.setUnclean()
 }
 
-// observeEpochs adds the leader epochs of a pack's records behind the log's end.
+// observeEpochs adds the leader epochs of the pack's records that lie beyond the log's end offset.
 func (l *Log) observeEpochs(p *pack) {
-	_ = l.store.withPack(p, false, func(f vfs.File) error { // whoever reads these records gets the error
+	_ = l.store.withPack(p, false, func(f vfs.File) error { // readers of these records will get the error
 		_, err := checkPack(&p.Header, f, &l.store.codec, func(_ packed.Block, raw []byte) error {
 			for h := range batchesOf(raw) {
 				if l.end <= h.BaseOffset && h.BaseOffset < p.next {
@@ -155,15 +158,16 @@ func (l *Log) observeEpochs(p *pack) {
 	})
 }
 
-// A disk that lies about flushes loses its last writes in a power cut. So after a crash, Open reads the packs that were
-// written in the last recentAge ms, the newest first, until it has read recentBytes.
+// A disk that does not honor fsync loses its last writes in a power failure. After a crash, Open therefore
+// reads the packs written in the last recentAge ms, newest first, up to a total of recentBytes.
 const (
 	recentAge   = 2 * 60 * 1000
 	recentBytes = 8 << 20
 )
 
-// checkPacks removes the packed files that are not needed, and reports the records that no file has. It runs when the
-// bounds of the logs are known. The cuts and start facts rely on the removals, so these are synced.
+// checkPacks removes the packed files that are no longer needed and reports records that are not in any file.
+// It runs once the bounds of the logs are known. The removals are synced because the cuts and start entries
+// depend on them.
 func (s *Store) checkPacks() error {
 	damage := s.checkRecentPacks()
 	isComplete := true
@@ -184,10 +188,10 @@ func (s *Store) checkPacks() error {
 		switch {
 		case f.err == nil && s.refs[f.Partition] != nil:
 		case errors.Is(f.err, packed.ErrDamaged) && isComplete:
-			s.log.Warn("a damaged packed file is removed: its records have other copies, or have expired", "file", f.name, "error", f.err)
+			s.log.Warn("removing a damaged packed file: its records have other copies or have expired", "file", f.name, "error", f.err)
 			obsolete = append(obsolete, f)
 		default:
-			s.log.Error("a packed file can't be used; it is not changed", "file", f.name, "error", cmp.Or(f.err, ErrUnknownStream))
+			s.log.Error("a packed file can't be used and is left unchanged", "file", f.name, "error", cmp.Or(f.err, ErrUnknownStream))
 			s.hasUnreadablePacks = s.hasUnreadablePacks || f.err != nil && f.err != errForeignPack
 		}
 	}
@@ -211,8 +215,9 @@ func (s *Store) checkPacks() error {
 	return nil
 }
 
-// storeReplayedCuts updates the start fact if a crash has kept it from following a truncation. Later starts don't replay that
-// frame, and the packs would offer the truncated records again.
+// storeReplayedCuts updates the log's start entry if a crash prevented it from being written after a
+// truncation. A later Open may not replay the truncation frame, and the packs would then serve the truncated
+// records again.
 func (l *Log) storeReplayedCuts() {
 	isNamed := l.store.logs[l.Partition()] == l
 	if isNamed && l.truncations > parseLogStart(l.store.state.Get(startKey(l.Partition()))).truncations {
@@ -220,7 +225,8 @@ func (l *Log) storeReplayedCuts() {
 	}
 }
 
-// checkRecentPacks returns the damage in the packs that were written just before a crash, and in those that were cut short.
+// checkRecentPacks returns the damage found in packs that were written just before a crash or whose files are
+// too short.
 func (s *Store) checkRecentPacks() map[*pack][]packDamage {
 	damage, budget := map[*pack][]packDamage{}, int64(recentBytes)
 	slices.SortFunc(s.foundPacks, func(a, b foundPack) int { return cmp.Compare(b.name.number, a.name.number) })
@@ -240,15 +246,15 @@ func (s *Store) checkRecentPacks() map[*pack][]packDamage {
 	return damage
 }
 
-// heldRange is the records of a log in a segment.
+// heldRange is the range of a log's records held by one segment.
 type heldRange struct {
 	offsets
 	segment uint64
 	bytes   int64
 }
 
-// countPackedOnce notes the segments whose records are in packs too, so that the log's size is right from the start. They
-// are freed only when a pass has verified the packs.
+// countPackedOnce marks the segments whose records are also in packs, so that the log's size is correct
+// immediately after Open. The segments are not freed until a pass has verified the packs.
 func (l *Log) countPackedOnce() {
 	for _, r := range l.packs.segmentsAtOpen {
 		seg, first := l.store.segments[r.segment], max(r.first, l.start)
@@ -260,7 +266,7 @@ func (l *Log) countPackedOnce() {
 	}
 }
 
-// findMissing reports the records that packs should have, and that neither they nor the journal have.
+// findMissing reports records that should be in packs but are in neither the packs nor the journal.
 func (l *Log) findMissing(damage map[*pack][]packDamage) {
 	var held []offsets
 	for _, r := range l.packs.segmentsAtOpen {
@@ -286,7 +292,7 @@ func (l *Log) findMissing(damage map[*pack][]packDamage) {
 	}
 }
 
-// reportMissing is like Store.reportDamage, for records of packed files.
+// reportMissing is like Store.reportDamage, but for records in packed files.
 func (l *Log) reportMissing(r offsets) {
 	s := l.store
 	l.packs.missing = append(l.packs.missing, r)
@@ -295,7 +301,7 @@ func (l *Log) reportMissing(r offsets) {
 	s.log.Error("the disk lost acknowledged records", incident.DiskDamage.Attr(), "error", text)
 	key := fmt.Sprintf("%spacked/%d-%d", damageKeys, l.ref, r.next)
 	if s.state.Get(key) != nil {
-		return // an earlier start has reported it
+		return // already reported by an earlier Open
 	}
 	l.unclean.Store(true)
 	if s.state.Get(l.uncleanKey()) == nil {

@@ -13,7 +13,7 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Limits of the indexes and the decompressed blocks of packs that are kept for readers, in bytes.
+// Size limits, in bytes, of the caches for pack indexes and decompressed blocks.
 const (
 	packIndexCacheBytes = 256 << 10
 	blockCacheBytes     = 256 << 10
@@ -25,10 +25,10 @@ type blockKey struct {
 	pos  uint32
 }
 
-// readPacked appends batches from offset on to buf, from the first pack that can read them. If none can, it returns buf
-// and the most hopeful of their errors, or a nil error if no pack has the offset.
+// readPacked appends batches starting at offset to buf, using the first pack that can read them. If none can,
+// it returns buf and the least severe of their errors. The error is nil if no pack contains the offset.
 func (l *Log) readPacked(offset int64, b bounds, buf []byte, sizeMax int) (out []byte, ok bool, err error) {
-	for _, p := range slices.Backward(l.packsIn(offsets{offset, offset + 1})) { // a patch comes before the pack that it repairs
+	for _, p := range slices.Backward(l.packsIn(offsets{offset, offset + 1})) { // try a patch before the pack it repairs
 		out, failure := l.readPack(p, offset, b, buf, sizeMax)
 		if failure == nil {
 			return out, true, nil
@@ -38,8 +38,8 @@ func (l *Log) readPacked(offset int64, b bounds, buf []byte, sizeMax int) (out [
 	return buf, false, err
 }
 
-// joinLost returns the result of two failed reads of the same offset, from different copies. Records are lost only if both
-// have lost them. first may be nil.
+// joinLost combines the errors from reading the same offset in two different copies. Records count as lost
+// only if both copies have lost them. first may be nil.
 func joinLost(first, second error) error {
 	a, isFirstLost := errors.AsType[*CorruptError](first)
 	b, isSecondLost := errors.AsType[*CorruptError](second)
@@ -51,13 +51,13 @@ func joinLost(first, second error) error {
 	}
 	both := *a
 	if isDeviceError(b) {
-		both = *b // that copy may come back
+		both = *b // that copy may become readable again
 	}
 	both.FirstOffset, both.LastOffset = max(a.FirstOffset, b.FirstOffset), min(a.LastOffset, b.LastOffset)
 	return &both
 }
 
-// readPack is like Read, from one pack.
+// readPack is like Read, but reads from a single pack.
 func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
 	start := len(buf)
 	err := l.store.withPack(p.pack, b.isPaced, func(f vfs.File) error {
@@ -75,7 +75,7 @@ func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, sizeMax i
 				switch {
 				case h.NextOffset() <= at:
 					continue
-				case h.NextOffset() > p.offsets.next: // the log was truncated inside this batch, while it could not be read
+				case h.NextOffset() > p.offsets.next: // the log was truncated inside this batch while it was unreadable
 					return l.packError(p, packed.Block{First: h.BaseOffset, Next: p.offsets.next, Pos: block.Pos}, errNoBlock)
 				case h.NextOffset() > b.limit, len(buf) > start && len(buf)-start+len(one) > sizeMax:
 					return nil
@@ -99,7 +99,8 @@ func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, sizeMax i
 
 var errNoBlock = errors.New("the file has no intact block with these offsets")
 
-// blockAt returns the block that has offset. If there is none, the result has only the offsets of the gap. The file ends at next.
+// blockAt returns the block that contains offset. If there is none, only the offsets in the result are set,
+// and they describe the gap. next is the file's end offset.
 func blockAt(index []packed.Block, offset, next int64) (b packed.Block, ok bool) {
 	i := sort.Search(len(index), func(i int) bool { return index[i].Next > offset })
 	if i < len(index) && index[i].First <= offset {
@@ -115,7 +116,8 @@ func blockAt(index []packed.Block, offset, next int64) (b packed.Block, ok bool)
 	return gap, false
 }
 
-// packError returns a *CorruptError for a block that can't be read, unless the cause lies in this process.
+// packError returns a *CorruptError for an unreadable block, unless the failure is due to this process rather
+// than the disk.
 func (l *Log) packError(p packView, b packed.Block, cause error) error {
 	if !isFlashDamage(cause) && !errors.Is(cause, fs.ErrNotExist) && !errors.Is(cause, errNoBlock) {
 		return cause
@@ -126,7 +128,7 @@ func (l *Log) packError(p packView, b packed.Block, cause error) error {
 		File: p.name.String(), Position: int64(b.Pos), Cause: cause}
 }
 
-// withPack calls fn with the open file of a pack. For isPaced see ReadPaced.
+// withPack calls fn with the pack's open file. See ReadPaced for the meaning of pacing.
 func (s *Store) withPack(p *pack, isPaced bool, fn func(vfs.File) error) error {
 	return s.files.with(p.name, func(f vfs.File) error {
 		if isPaced {
@@ -136,7 +138,7 @@ func (s *Store) withPack(p *pack, isPaced bool, fn func(vfs.File) error) error {
 	})
 }
 
-// pacedFile is a file whose reads let commits go first.
+// pacedFile is a file whose reads give priority to commits.
 type pacedFile struct {
 	vfs.File
 	store *Store
@@ -144,13 +146,13 @@ type pacedFile struct {
 
 func (f pacedFile) ReadAt(b []byte, off int64) (int, error) {
 	if err := f.store.readAt(f.File, b, off, true); err != nil {
-		return f.File.ReadAt(b, off) // for the number of bytes before the error
+		return f.File.ReadAt(b, off) // reread to get the number of bytes before the error
 	}
 	return len(b), nil
 }
 
-// packIndex returns the blocks of a pack; the caller must not change them. If the index is damaged it searches for the
-// blocks. An error means that the disk has failed to read some, so the result may be incomplete.
+// packIndex returns the blocks of a pack, which the caller must not modify. If the index is damaged, it scans
+// the file for blocks. An error means that some reads failed, so the result may be incomplete.
 func (s *Store) packIndex(p *pack, f vfs.File) ([]packed.Block, error) {
 	if index, ok := s.packIndexes.get(p); ok {
 		return index, nil
@@ -169,7 +171,7 @@ func (s *Store) packIndex(p *pack, f vfs.File) ([]packed.Block, error) {
 	return index, nil
 }
 
-// blocksOf is like packIndex, and opens the file.
+// blocksOf is like packIndex, but opens the file itself.
 func (s *Store) blocksOf(p *pack) (index []packed.Block, err error) {
 	err = s.withPack(p, false, func(f vfs.File) (err error) {
 		index, err = s.packIndex(p, f)
@@ -178,14 +180,14 @@ func (s *Store) blocksOf(p *pack) (index []packed.Block, err error) {
 	return index, err
 }
 
-// readBlock returns the batches of a block; the caller must not change them.
+// readBlock returns the batches in a block. The caller must not modify them.
 func (s *Store) readBlock(p *pack, f vfs.File, b packed.Block) ([]byte, error) {
 	key := blockKey{p, b.Pos}
 	if raw, ok := s.blocks.get(key); ok {
 		return raw, nil
 	}
 	raw, err := p.ReadBlock(f, &s.codec, b)
-	if err == nil && len(raw) <= blockCacheBytes/2 { // a larger block is one batch, which is read once
+	if err == nil && len(raw) <= blockCacheBytes/2 { // a larger block is a single batch and is only read once
 		s.blocks.put(key, raw, 256+len(raw))
 	}
 	return raw, err
@@ -194,7 +196,7 @@ func (s *Store) readBlock(p *pack, f vfs.File, b packed.Block) ([]byte, error) {
 // packDamage is a part of a packed file that can't be read.
 type packDamage struct {
 	offsets offsets // empty if only the index is damaged
-	pos     int64   // in the file, 0 if it is not known
+	pos     int64   // position in the file; 0 if unknown
 	cause   error
 }
 
@@ -205,8 +207,8 @@ func (d packDamage) Error() string {
 	return fmt.Sprintf("records %d to %d can't be read: %v", d.offsets.first, d.offsets.next-1, d.cause)
 }
 
-// checkPack reads a whole packed file, past this process's caches. It calls intact with the batches of each block that it
-// can read, and returns the other parts. An error of intact ends it.
+// checkPack reads an entire packed file, bypassing this process's caches. It calls intact with the batches of
+// each readable block and returns the unreadable parts. It stops at the first error from intact.
 func checkPack(h *packed.Header, f vfs.File, c *packed.Codec, intact func(packed.Block, []byte) error) (damage []packDamage, err error) {
 	index, cause := h.ReadIndex(f)
 	if cause != nil {
@@ -229,7 +231,8 @@ func checkPack(h *packed.Header, f vfs.File, c *packed.Codec, intact func(packed
 	return damage, nil
 }
 
-// offsetForTimeInPacks is like OffsetForTime for the log's packs. It returns limit if no record below that may match.
+// offsetForTimeInPacks is like OffsetForTime, but searches the log's packs. It returns limit if no record
+// below limit can match.
 func (l *Log) offsetForTimeInPacks(from, limit, time int64) int64 {
 	for _, p := range l.packsIn(offsets{from, limit}) {
 		at, next := max(from, p.offsets.first), min(limit, p.offsets.next)
@@ -249,5 +252,5 @@ func (l *Log) offsetForTimeInPacks(from, limit, time int64) int64 {
 	return limit
 }
 
-// allOffsets is a range with every record.
+// allOffsets is a range that includes every record.
 var allOffsets = offsets{0, math.MaxInt64}

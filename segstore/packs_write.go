@@ -13,33 +13,36 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// maxBlockBytes is the usual size of a block before compression. With 16 KiB, readings take a tenth more space. With
-// larger blocks they take hardly less, and a damaged page or a seek costs more.
+// maxBlockBytes is the usual size of a block before compression. With 16 KiB blocks, sensor readings take a
+// tenth more space. Larger blocks save very little and make a damaged page or a seek more expensive.
 const maxBlockBytes = 64 << 10
 
-// blockBytes returns the size of a block before compression. It is smaller only with the tiny segments of tests.
+// blockBytes returns the size of a block before compression. It is less than maxBlockBytes only for the tiny
+// segments used in tests.
 func (s *Store) blockBytes() int { return int(min(maxBlockBytes, s.cfg.SegmentBytes/8)) }
 
-// agedRange is a range of a log's records, and the store's age in ms when they were committed.
+// agedRange is a range of a log's records and the store age, in ms, at which they were committed.
 type agedRange struct {
 	offsets
 	age int64
 }
 
-// packWriter writes records of one log to new packs. The repacker's lock is held while it is in use.
+// packWriter writes records of one log to new packs. The repacker's lock must be held while it is in use.
 type packWriter struct {
 	ctx           context.Context
 	log           *Log
 	isPatch       bool
-	isUrgent      bool // a lane or a reader waits for it
-	mergesPatches bool // the new packs replace the patches that they cover: see Log.overlaps
+	isUrgent      bool // a lane or a reader is waiting for the result
+	mergesPatches bool // the new packs replace the patches they cover; see Log.overlaps
 	yielder       retry.Yielder
 }
 
-// source returns batches from an offset on, at least one, and their age. They are valid until the next call.
+// source returns one or more batches starting at offset, and their age. The batches are valid until the next
+// call.
 type source func(offset int64) (batches []byte, age int64, err error)
 
-// logSource returns a source that reads the ranges of the log. They are sorted by their first offset, without gaps.
+// logSource returns a source that reads the given ranges from the log. The ranges must be sorted by first
+// offset and have no gaps.
 func (w *packWriter) logSource(ranges []agedRange) source {
 	var buf []byte
 	return func(offset int64) (_ []byte, age int64, err error) {
@@ -63,7 +66,7 @@ func (w *packWriter) logSource(ranges []agedRange) source {
 	}
 }
 
-// sourceError means that records can't be repacked because they can't be read.
+// sourceError means that records cannot be repacked because they are unreadable.
 type sourceError struct {
 	offset int64
 	error
@@ -71,12 +74,13 @@ type sourceError struct {
 
 func (e *sourceError) Unwrap() error { return e.error }
 
-var errLogChanged = errors.New("the log was truncated meanwhile")
+var errLogChanged = errors.New("the log was truncated concurrently")
 
 func (w *packWriter) isAwaited() bool { return w.isUrgent || w.log.store.repacker.waiting.Load() > 0 }
 
-// rest is called between steps, with the bytes of the last one. After each block's worth it leaves the processor and the
-// disk to commits, unless these wait for the writer. It fails if the writer has to stop.
+// rest is called between steps with the number of bytes processed in the last one. After each block's worth
+// of work it pauses to leave the CPU and the disk to commits, unless they are waiting for this writer. It
+// returns an error if the writer must stop.
 func (w *packWriter) rest(work int) error {
 	s := w.log.store
 	if s.repacker.work += work; s.repacker.work >= maxBlockBytes {
@@ -91,8 +95,8 @@ func (w *packWriter) rest(work int) error {
 	return w.ctx.Err()
 }
 
-// write writes a range of records to as many packs as they need. Each is durable, verified and readable before the
-// next one is begun, so the first ones stay after an error.
+// write writes a range of records to as many packs as needed. Each pack is durable, verified and readable
+// before the next is started, so the earlier ones survive an error.
 func (w *packWriter) write(r offsets, read source) error {
 	repacker := &w.log.store.repacker
 	for r.first < r.next {
@@ -110,7 +114,7 @@ func (w *packWriter) write(r offsets, read source) error {
 	return nil
 }
 
-// writePack writes one pack with the first records of a range, and adds it to the log.
+// writePack writes the first records of a range to one pack and adds it to the log.
 func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
 	l, s := w.log, w.log.store
 	p := &pack{name: fileName{s.repacker.nextNumber, packSuffix}}
@@ -132,8 +136,8 @@ func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
 		s.repacker.progress.Add(1)
 		l.packs.add(p)
 		l.retireCovered(p, w.isPatch || w.mergesPatches)
-		l.freeEmptyPacks() // the log may have been truncated meanwhile
-	case isNamed: // a start may find the file, so the cuts that hide its records have to stay until it is removed
+		l.freeEmptyPacks() // the log may have been truncated in the meantime
+	case isNamed: // Open could find the file, so keep the cuts that hide its records until it is removed
 		s.pool.countPacks(1, 0)
 		l.packs.retired = append(l.packs.retired, p)
 		l.freePack(p)
@@ -146,7 +150,8 @@ func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
 	return p, err
 }
 
-// writeFile writes a pack under a temporary name, syncs it, reads it back from the disk, and gives it its name.
+// writeFile writes a pack under a temporary name, syncs it, reads it back from the disk, and renames it into
+// place.
 func (w *packWriter) writeFile(p *pack, out *packFile, r offsets, read source) (isNamed bool, err error) {
 	s := w.log.store
 	path := s.pool.pathOf(p.name)
@@ -164,16 +169,17 @@ func (w *packWriter) writeFile(p *pack, out *packFile, r offsets, read source) (
 		err = s.fs.Rename(path+tmpSuffix, path)
 	}
 	if err != nil {
-		_ = s.fs.Remove(path + tmpSuffix) // otherwise the next start removes it
+		_ = s.fs.Remove(path + tmpSuffix) // if this fails, the next Open removes it
 		return false, err
 	}
 	return true, s.fs.SyncDir(s.cfg.segmentDir())
 }
 
-// blocksPerRetention is the least number of blocks in a stream's retention time. Records expire a block at a time.
+// blocksPerRetention is the minimum number of blocks per retention period of a stream. Records expire one
+// block at a time.
 const blocksPerRetention = 16
 
-// fill writes the first records of a range to a file until that is full, and completes the pack's header.
+// fill writes records from the start of a range until the file is full, then completes the pack's header.
 func (w *packWriter) fill(p *pack, out *packFile, r offsets, read source) (err error) {
 	s := w.log.store
 	limits := packed.Limits{FileBytes: s.cfg.SegmentBytes, BlockBytes: s.blockBytes(), BlockAge: math.MaxInt64}
@@ -200,7 +206,7 @@ func (w *packWriter) fill(p *pack, out *packFile, r offsets, read source) (err e
 	return err
 }
 
-// verify reads a pack from the disk, and notes whether it is intact.
+// verify reads a pack back from the disk and records whether it is intact.
 func (w *packWriter) verify(p *pack, f vfs.File) error {
 	if err := f.DropCache(); err != nil {
 		return err
@@ -214,7 +220,7 @@ func (w *packWriter) verify(p *pack, f vfs.File) error {
 		return fmt.Errorf("%s can't be read back: %w", p.name, errors.Join(err, packed.ErrDamaged))
 	}
 	damage, err := checkPack(&p.Header, f, &w.log.store.codec, func(_ packed.Block, raw []byte) error {
-		return w.rest(len(raw) / 4) // decompressing is that much faster than repacking
+		return w.rest(len(raw) / 4) // decompressing is about four times as fast as repacking
 	})
 	if len(damage) > 0 {
 		p.damaged.Store(true)
@@ -224,7 +230,8 @@ func (w *packWriter) verify(p *pack, f vfs.File) error {
 	return err
 }
 
-// verifyOld verifies a pack from before the last start, unless its state is known. If that fails it stays unreliable.
+// verifyOld verifies a pack written before the store was opened, unless its state is already known. If
+// verification fails, the pack remains unreliable.
 func (w *packWriter) verifyOld(p *pack) {
 	s := w.log.store
 	if !p.verified.Load() && !p.damaged.Load() && s.withPack(p, false, func(f vfs.File) error { return w.verify(p, f) }) == nil {
@@ -232,7 +239,8 @@ func (w *packWriter) verifyOld(p *pack) {
 	}
 }
 
-// retireCovered retires the older packs that p makes redundant, and reports whether there were some. The mutex is held.
+// retireCovered retires the older packs that p makes redundant, and reports whether there were any. l.mu must
+// be held.
 func (l *Log) retireCovered(p *pack, replacesPatches bool) bool {
 	now := l.store.cfg.Clock.Mono()
 	redundant := map[*pack]bool{}
@@ -254,8 +262,8 @@ func (l *Log) retireCovered(p *pack, replacesPatches bool) bool {
 	return len(retired) > 0
 }
 
-// packFile is a pack that is being written. It takes its space from the pool as it grows, and is synced in small
-// pieces, so that no commit waits long for the disk.
+// packFile is a pack that is being written. It allocates space from the pool as it grows, and syncs in small
+// chunks so that no commit has to wait long for the disk.
 type packFile struct {
 	vfs.File
 	writer    *packWriter
@@ -282,13 +290,15 @@ func (f *packFile) WriteAt(b []byte, pos int64) (int, error) {
 	return f.File.WriteAt(b, pos)
 }
 
-// maxPatchOverdraft is how far patches may exceed MaxBytes: lost records have to be repaired on a full disk too.
+// maxPatchOverdraft is how far patches may exceed MaxBytes. Lost records must be repairable even on a full
+// disk.
 const maxPatchOverdraft = 64 << 20
 
-// allocate takes n bytes of MaxBytes for a pack, and deletes spare slots to make room. One is reserved for that. A store
-// that an older version has filled, or whose limit was lowered, lacks it. It grows by up to a segment until trimJournal has run.
+// allocate claims n bytes of MaxBytes for a pack, deleting spare slots to make space. One slot is reserved
+// for this purpose. A store that was filled by an older version, or whose limit was lowered, lacks that slot,
+// and instead grows by up to one segment until trimJournal runs.
 func (s *Store) allocate(n int64, isPatch bool) error {
-	if isPatch { // it frees no slot in return
+	if isPatch { // a patch does not free a slot in return
 		if !s.pool.allocate(n, maxPatchOverdraft) {
 			return ErrPatchesFull
 		}
@@ -306,12 +316,12 @@ func (s *Store) allocate(n int64, isPatch bool) error {
 	return nil
 }
 
-// makeSpace removes files that are not in use, and reports whether there were some. The last spare slot stays: without
-// it, a full segment could never be followed by the snapshot that makes freed slots usable.
+// makeSpace removes unused files and reports whether there were any. It keeps the last spare slot, without
+// which a full segment could never be followed by the snapshot that makes freed slots usable.
 func (s *Store) makeSpace() bool { return s.pool.removeFreedPacks() || s.deleteSlot(1) }
 
-// deleteSlot deletes the file of a spare slot, if more than keep are spare. The witness is written first, since a start
-// would otherwise take the missing file for a lost segment.
+// deleteSlot deletes the file of a spare slot if there are more than keep of them. It writes the manifest
+// first, because Open would otherwise mistake the missing file for a lost segment.
 func (s *Store) deleteSlot(keep int) bool {
 	slot, ok := s.pool.withdraw(keep)
 	if !ok {

@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// patch has consecutive batches of a log that the disk has lost, and that were fetched from another replica. It is stored
-// as a pack, since neither the journal's pages nor packs are ever written again.
+// patch holds consecutive batches that the disk has lost and that were fetched from another replica. It is
+// stored as a new pack, because journal pages and existing packs are never rewritten.
 type patch struct {
 	log *Log
 	offsets
@@ -22,12 +22,13 @@ type patch struct {
 	generation uint64 // Log.truncations when the batches were checked
 }
 
-// Patch stores batches that the disk has lost or fails to read, and that were fetched from another replica. raw has whole
-// batches without a gap. Patch leaves out batches that can be read here or have expired. kept is the
-// number of records that are on flash again.
+// Patch stores batches fetched from another replica to replace those that the disk has lost or cannot read.
+// raw must contain whole, consecutive batches. Batches that are readable locally or have expired are skipped.
+// Patch returns the number of records restored to disk.
 //
-// Errors: ErrForeignBatch if the log never had a batch with this offset and leader epoch. After any other
-// error, such as ErrPatchesFull, the first of the lost records can be read from memory: see IsInMemory.
+// It returns [ErrForeignBatch] if the log never had a batch with that offset and leader epoch, and
+// [ErrClosed] if the store is closing. If the patch cannot be written, because of [ErrPatchesFull] or a file
+// system error, the first of the lost records remain readable from memory; see [Log.IsInMemory].
 func (l *Log) Patch(raw []byte) (kept int64, err error) {
 	s := l.store
 	s.repacker.acquire()
@@ -35,7 +36,7 @@ func (l *Log) Patch(raw []byte) (kept int64, err error) {
 	if s.closing.Load() {
 		return 0, ErrClosed
 	}
-	s.inMemory.replace(l, nil) // a copy in memory does not count as stored
+	s.inMemory.replace(l, nil) // an in-memory copy does not count as stored
 	lost, err := l.findLost(raw)
 	if err != nil {
 		return 0, err
@@ -56,7 +57,7 @@ func (l *Log) Patch(raw []byte) (kept int64, err error) {
 	return kept, nil
 }
 
-// from returns the batches from the one that has offset on.
+// from returns the batches starting with the one that contains offset.
 func (p *patch) from(offset int64) []byte {
 	return p.batches[sizeBelow(p.batches, offset, math.MaxInt):]
 }
@@ -64,14 +65,15 @@ func (p *patch) from(offset int64) []byte {
 func (p *patch) source() source {
 	age := p.log.ageOf(p.next - 1)
 	return func(offset int64) ([]byte, int64, error) {
-		if p.log.Truncations() != p.generation { // a later truncation is handled as for any pack
+		if p.log.Truncations() != p.generation { // a later truncation is handled as it is for any pack
 			return nil, 0, errLogChanged
 		}
 		return p.from(offset), age, nil
 	}
 }
 
-// ageOf returns an age of the store, in ms, at which a record had been committed. It is that of the next pack or segment.
+// ageOf returns a store age, in ms, by which a record had been committed. It uses the age of the next pack or
+// segment.
 func (l *Log) ageOf(offset int64) int64 {
 	age := l.store.age()
 	for _, p := range l.packsIn(offsets{offset, math.MaxInt64}) {
@@ -92,8 +94,8 @@ func (l *Log) ageOf(offset int64) int64 {
 	return age
 }
 
-// Patched returns the first range of offsets from `from` on that a patch file holds. Patches are merged into ordinary
-// packs once they are a minute old and all facts were saved.
+// Patched returns the first range of offsets at or after from that is held by a patch file. Patches are
+// merged into ordinary packs once they are a minute old and all state entries have been saved.
 func (l *Log) Patched(from int64) (first, last int64, ok bool) {
 	for _, p := range l.packsIn(offsets{from, math.MaxInt64}) {
 		if p.IsPatch {
@@ -117,31 +119,31 @@ func (s *Store) patchUsage() (files int, records, bytes int64) {
 	return files, records, bytes
 }
 
-// Limits of the patches that are kept in memory because the disk has no room: at most one for each log.
+// Limits on the patches that are kept in memory because the disk is full. Each log has at most one.
 const (
 	maxMemoryPatches    = 4
 	maxMemoryPatchBytes = 256 << 10 // unless a single batch is larger
 )
 
-// memoryPatches has the patches that could not be stored, oldest first.
+// memoryPatches holds the patches that could not be stored, oldest first.
 type memoryPatches struct {
 	mu  sync.Mutex
 	all []*patch
 }
 
-// replace replaces the log's patch by the beginning of p. If p is nil, it only removes the old one.
+// replace replaces the log's patch with a prefix of p. If p is nil, it just removes the old patch.
 func (m *memoryPatches) replace(g *Log, p *patch) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.all = slices.DeleteFunc(m.all, func(old *patch) bool { return old.log == g })
 	if p != nil {
-		p.batches = slices.Clone(p.batches[:sizeBelow(p.batches, p.next, maxMemoryPatchBytes)]) // they are a part of a larger buffer
+		p.batches = slices.Clone(p.batches[:sizeBelow(p.batches, p.next, maxMemoryPatchBytes)]) // don't retain the larger buffer
 		p.next = batch.EndOffset(p.batches)
 		m.all = append(m.all[max(0, len(m.all)+1-maxMemoryPatches):], p)
 	}
 }
 
-// of returns the log's patch, or nil if it has none that is still valid.
+// of returns the log's patch, or nil if it has no valid one.
 func (m *memoryPatches) of(g *Log) *patch {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -153,13 +155,15 @@ func (m *memoryPatches) of(g *Log) *patch {
 	return nil
 }
 
-// IsInMemory reports whether the record at offset is read from memory, since flash had no room for a patch.
+// IsInMemory reports whether the record at offset is served from memory because there was no disk space for
+// its patch.
 func (l *Log) IsInMemory(offset int64) bool {
 	p := l.store.inMemory.of(l)
 	return p != nil && p.first <= offset && offset < p.next
 }
 
-// readFromMemory continues a read that has failed with err, if the records are lost and in memory.
+// readFromMemory completes a read that failed with err, provided that the records are lost and an in-memory
+// patch has them.
 func (l *Log) readFromMemory(offset int64, b bounds, buf []byte, err error, sizeMax int) ([]byte, error) {
 	lost, isLost := errors.AsType[*CorruptError](err)
 	p := l.store.inMemory.of(l)
@@ -174,7 +178,7 @@ func (l *Log) readFromMemory(offset int64, b bounds, buf []byte, err error, size
 	return append(buf, rest[:sizeBelow(rest, b.limit, sizeMax)]...), nil
 }
 
-// findLost verifies the batches in raw. It returns patches with those that can't be read on this gateway.
+// findLost verifies the batches in raw and returns patches for those that cannot be read locally.
 func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
 	next, generation := int64(-1), l.Truncations()
 	for at := 0; at < len(raw); {
@@ -186,7 +190,7 @@ func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
 			return nil, l.foreignError("%v", err)
 		}
 		if next >= 0 && h.BaseOffset != next {
-			return nil, l.foreignError("it begins at %d, the one before it ends at %d", h.BaseOffset, next-1)
+			return nil, l.foreignError("it starts at %d, but the previous batch ends at %d", h.BaseOffset, next-1)
 		}
 		next = h.NextOffset()
 		at += len(one)
@@ -205,17 +209,17 @@ func (l *Log) foreignError(format string, args ...any) error {
 	return fmt.Errorf("%s: %w: %s", l.Partition(), ErrForeignBatch, fmt.Sprintf(format, args...))
 }
 
-// isLost reports whether a batch is one that this log held and can't read any more.
+// isLost reports whether a batch is one that this log once held and can no longer read.
 func (l *Log) isLost(h batch.Header, one []byte) (bool, error) {
 	b := l.synced()
 	switch {
 	case h.NextOffset() <= b.start:
 		return false, nil
 	case h.BaseOffset < b.start || h.NextOffset() > b.limit:
-		return false, l.foreignError("it has offsets %d to %d, the log %d to %d", h.BaseOffset, h.LastOffset(), b.start, b.limit-1)
+		return false, l.foreignError("it has offsets %d to %d, but the log has %d to %d", h.BaseOffset, h.LastOffset(), b.start, b.limit-1)
 	}
 	if !l.hasEpochOf(h) {
-		return false, l.foreignError("it has offsets %d to %d of leader epoch %d, in the log they are of another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
+		return false, l.foreignError("it has offsets %d to %d in leader epoch %d, but the log has them in another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
 	}
 	buf, err := l.readTo(l.synced, h.BaseOffset, nil, len(one))
 	failed, isFailed := failedRange(err)
@@ -223,18 +227,18 @@ func (l *Log) isLost(h batch.Header, one []byte) (bool, error) {
 	case err == nil && bytes.HasPrefix(buf, one), errors.Is(err, ErrOffsetOutOfRange):
 		return false, nil
 	case err == nil:
-		return false, l.foreignError("the batch at %d can be read here, and differs", h.BaseOffset)
+		return false, l.foreignError("the batch at %d is readable locally and differs", h.BaseOffset)
 	case !isFailed:
 		return false, err
 	case failed.next < h.NextOffset():
-		return false, l.foreignError("it has offsets %d to %d, lost are %d to %d", h.BaseOffset, h.LastOffset(), failed.first, failed.next-1)
+		return false, l.foreignError("it has offsets %d to %d, but the lost range is %d to %d", h.BaseOffset, h.LastOffset(), failed.first, failed.next-1)
 	}
 	return true, nil
 }
 
-// hasEpochOf reports whether the log has the batch's leader epoch at its offsets. If flash has
-// lost the log's epochs, the nearest batches on both sides must have this epoch. Then all
-// batches between them have it, too.
+// hasEpochOf reports whether the log's leader epoch at the batch's offsets matches the batch's. If the disk
+// has lost the log's epochs, the nearest batches on both sides must be in that epoch, which implies that all
+// batches between them are too.
 func (l *Log) hasEpochOf(h batch.Header) bool {
 	l.mu.Lock()
 	known := l.epochs.at(max(h.BaseOffset, l.start)) >= 0
@@ -246,11 +250,11 @@ func (l *Log) hasEpochOf(h batch.Header) bool {
 		l.epochNear(h.NextOffset(), func(r offsets) int64 { return r.next }) == h.LeaderEpoch
 }
 
-// neighboursMax limits the lost batches that epochNear skips.
+// neighboursMax limits how many lost batches epochNear skips.
 const neighboursMax = 64
 
-// epochNear returns the leader epoch of the batch at offset. If it is lost, next returns the
-// offset to try instead. The result is -1 if no batch can be read.
+// epochNear returns the leader epoch of the batch at offset. If that batch is lost, it calls next for another
+// offset to try. It returns -1 if no batch can be read.
 func (l *Log) epochNear(offset int64, next func(offsets) int64) int32 {
 	for range neighboursMax {
 		b, err := l.readTo(l.synced, offset, nil, 1)
@@ -266,8 +270,8 @@ func (l *Log) epochNear(offset int64, next func(offsets) int64) int32 {
 	return -1
 }
 
-// ofEpoch reports whether the records first to next-1 may be of a leader epoch. If the log has
-// lost its epochs there, they may be of any epoch up to the oldest known one.
+// ofEpoch reports whether the records first to next-1 could belong to the given leader epoch. If the log has
+// lost its epochs for that range, any epoch up to the oldest known one is possible.
 func (l *Log) ofEpoch(first, next int64, epoch int32) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -281,7 +285,7 @@ func (l *Log) epochMayBe(offset int64, epoch int32) bool {
 	return len(l.epochs) == 0 || epoch <= l.epochs[0].Epoch
 }
 
-// addLost adds the last batch of raw to the last patch, or to a new one if there is a gap.
+// addLost appends the last batch in raw to the last patch, or starts a new patch if there is a gap.
 func (l *Log) addLost(lost []*patch, h batch.Header, raw []byte, generation uint64) []*patch {
 	if len(lost) == 0 || lost[len(lost)-1].next != h.BaseOffset {
 		lost = append(lost, &patch{log: l, offsets: offsets{first: h.BaseOffset}, generation: generation})

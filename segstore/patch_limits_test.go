@@ -10,7 +10,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Lost records are repaired on a full disk too.
+// Lost records are repaired even on a full disk.
 func TestPatchOnFullStore(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(60, 0, 1, 900)
@@ -27,8 +27,8 @@ func TestPatchOnFullStore(t *testing.T) {
 	}
 }
 
-// There is no room for patches. The records of the last Patch of each log are read from memory, until the log is
-// truncated. They don't count as patched: the hole stays.
+// When there is no space for patches, the records from each log's last Patch are served from memory until the
+// log is truncated. They do not count as patched, so the hole remains.
 func TestPatchInMemory(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(300, 0, 1, 3000)
@@ -54,7 +54,7 @@ func TestPatchInMemory(t *testing.T) {
 			t.Fatalf("record %d is not in memory, want it there", at)
 		}
 		if got := fetch(t, g, at, 10000); string(got) != string(raw) {
-			t.Fatalf("read at %d: other bytes than in the patch", at)
+			t.Fatalf("read at %d: the bytes differ from the patch", at)
 		}
 		if f, _, ok, err := g.Hole(0); !ok || f != first || err != nil {
 			t.Fatalf("the hole begins at %d (%v, %v), want %d", f, ok, err, first)
@@ -68,7 +68,7 @@ func TestPatchInMemory(t *testing.T) {
 	if st := pair.store.Stats(); st.Patches != 0 || st.PatchedBytes != 0 {
 		t.Errorf("stats are %+v, want no bytes in patches", st)
 	}
-	undo() // with room again the records are stored, although they can be read from memory
+	undo() // with space available, the records are stored even though they are readable from memory
 	if n, err := g.Patch(fetch(t, peer, first+3, 1)); n != 1 || err != nil || g.IsInMemory(first+3) {
 		t.Errorf("stored %d records, error %v; want 1", n, err)
 	}
@@ -80,7 +80,7 @@ func TestPatchInMemory(t *testing.T) {
 	}
 }
 
-// Patch stores only records that can't be read, and returns their number.
+// Patch stores only the records that are unreadable, and returns how many there were.
 func TestPatchOfReadableRecords(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(10, 0, 3, 50)
@@ -97,7 +97,7 @@ func TestPatchOfReadableRecords(t *testing.T) {
 	}
 }
 
-// The process has too many open files to read a patch. That is no loss of records.
+// Failing to read a patch because of too many open files is not a loss of records.
 func TestPatchCantBeOpened(t *testing.T) {
 	pair := newReplicaPair(t)
 	f := pair.withFaults()

@@ -15,10 +15,10 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// replicaPair has two replicas of the same records. Tests damage store, and patch it from peer.
+// replicaPair holds two replicas of the same records. Tests damage store and patch it from peer.
 type replicaPair struct {
 	t           testing.TB
-	disk        *vfstest.PowerCut // of store
+	disk        *vfstest.PowerCut // store's disk
 	store, peer *Store
 	epoch       int32
 }
@@ -41,7 +41,7 @@ func (pair *replicaPair) config(fsys vfs.FS) Config {
 	return c
 }
 
-// append appends a batch to both stores. Each of its records has about size bytes.
+// append appends a batch to both stores. Each record is about size bytes.
 func (pair *replicaPair) append(p, records, size int) {
 	pair.t.Helper()
 	var values []string
@@ -63,7 +63,7 @@ func (pair *replicaPair) appendMany(batches, p, records, size int) {
 	}
 }
 
-// withFaults opens store again, on a file system with faults to be injected.
+// withFaults reopens store on a file system that supports fault injection.
 func (pair *replicaPair) withFaults() *vfstest.Faulty {
 	f := vfstest.NewFaulty(pair.disk)
 	pair.store.Close()
@@ -71,7 +71,7 @@ func (pair *replicaPair) withFaults() *vfstest.Faulty {
 	return f
 }
 
-// fill appends batches of different sizes to all partitions, with rising epochs.
+// fill appends batches of varying sizes to all partitions, with increasing epochs.
 func (pair *replicaPair) fill(batches int) {
 	pair.t.Helper()
 	rng := rand.New(rand.NewPCG(3, 3))
@@ -83,7 +83,7 @@ func (pair *replicaPair) fill(batches int) {
 	}
 }
 
-// restart closes store, calls damage, and opens it again.
+// restart closes store, calls damage, and reopens it.
 func (pair *replicaPair) restart(damage func()) {
 	pair.t.Helper()
 	await.NoError(pair.t, pair.store.Close())
@@ -91,7 +91,7 @@ func (pair *replicaPair) restart(damage func()) {
 	pair.store = openStore(pair.t, pair.config(pair.disk))
 }
 
-// flip flips a bit in a file of store.
+// flip flips a bit in one of store's files.
 func (pair *replicaPair) flip(path string, pos int64) {
 	pair.t.Helper()
 	b := make([]byte, 1)
@@ -122,7 +122,7 @@ func (pair *replicaPair) wipe(seg *segmentInfo) {
 	})
 }
 
-// repair reads all records of store, patches the lost ones from peer, and returns their number.
+// repair reads all of store's records, patches the lost ones from peer, and returns how many were lost.
 func (pair *replicaPair) repair(sizeMax int) (lost int64) {
 	pair.t.Helper()
 	for p := range crashPartitions {
@@ -150,7 +150,7 @@ func (pair *replicaPair) repair(sizeMax int) (lost int64) {
 	return lost
 }
 
-// fetch reads batches at an offset: one, or as many as fit sizeMax bytes.
+// fetch reads as many batches at an offset as fit in sizeMax bytes, but at least one.
 func fetch(t testing.TB, g *Log, at int64, sizeMax int) []byte {
 	t.Helper()
 	out, err := g.Read(at, nil, sizeMax)
@@ -179,7 +179,8 @@ func nextOf(t testing.TB, batches []byte) (next int64) {
 	return next
 }
 
-// wantSame fails unless both replicas have the same batches, from the start of store's logs on.
+// wantSame fails the test unless both replicas have the same batches, beginning at the start offsets of
+// store's logs.
 func (pair *replicaPair) wantSame() {
 	pair.t.Helper()
 	for p := range crashPartitions {
@@ -200,8 +201,8 @@ func (pair *replicaPair) wantSame() {
 	}
 }
 
-// Bits flip anywhere in sealed segments, while the store is open or closed. The lost records
-// are patched from another replica. All records are there then, also after a restart.
+// Bits are flipped at random in sealed segments, with the store open or closed, and the lost records are
+// patched from another replica. All records must then be readable, even after a restart.
 func TestPatchRepairsBitFlips(t *testing.T) {
 	seeds := uint64(6)
 	if testing.Short() {
@@ -243,8 +244,8 @@ func TestPatchRepairsBitFlips(t *testing.T) {
 	}
 }
 
-// A whole segment is lost, as after the failure of an erase block. All its records are reported
-// as lost, and can be patched.
+// A whole segment is lost, as if an erase block had failed. All its records are reported as lost and can be
+// patched.
 func TestPatchRepairsLostSegment(t *testing.T) {
 	for at := range 5 {
 		t.Run(fmt.Sprint(at), func(t *testing.T) {

@@ -18,8 +18,8 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// damageBatch flips a bit in the batch of partition p that has offset. It returns the first
-// offset of the batch, and the next one behind it.
+// damageBatch flips a bit in the batch of partition p that contains offset. It returns the batch's first
+// offset and the offset after it.
 func (pair *replicaPair) damageBatch(p int, offset int64) (first, next int64) {
 	pair.t.Helper()
 	g := pair.store.Log(pid(p))
@@ -31,7 +31,7 @@ func (pair *replicaPair) damageBatch(p int, offset int64) (first, next int64) {
 	return r.refs[0].Offset, r.lastOffset(0) + 1
 }
 
-// wantCorrupt reads at offset, and returns the CorruptError.
+// wantCorrupt reads at offset and returns the resulting CorruptError.
 func (pair *replicaPair) wantCorrupt(p int, offset int64) *CorruptError {
 	pair.t.Helper()
 	_, err := pair.store.Log(pid(p)).Read(offset, nil, 1)
@@ -42,7 +42,7 @@ func (pair *replicaPair) wantCorrupt(p int, offset int64) *CorruptError {
 	return c
 }
 
-// Patches with other batches than those that the log lost are refused, and not stored.
+// Patches with batches other than those the log lost are rejected and not stored.
 func TestForeignPatchIsRefused(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(10, 0, 3, 50)
@@ -89,8 +89,8 @@ func TestForeignPatchIsRefused(t *testing.T) {
 	pair.wantSame()
 }
 
-// Ten batches are lost. They are patched in parts: first the middle, then the front, then the end.
-// Errors and holes always have the offsets that are still lost.
+// Ten batches are lost and then patched in parts: first the middle, then the start, then the end. At each
+// step, errors and holes must cover exactly the offsets that are still lost.
 func TestPatchesInParts(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(200, 0, 2, 300)
@@ -99,7 +99,7 @@ func TestPatchesInParts(t *testing.T) {
 		pair.damageBatch(0, offset)
 	}
 	seg := pair.store.segmentFrom(1, 0)
-	pair.restart(func() { pair.flip(pair.store.pool.path(seg.slot), SegmentBytesMin-5) }) // without its footer the lost batches are one hole
+	pair.restart(func() { pair.flip(pair.store.pool.path(seg.slot), SegmentBytesMin-5) }) // without the footer, the lost batches form a single hole
 	g = pair.store.Log(pid(0))
 	wantLost := func(at, first, last int64) {
 		t.Helper()
@@ -133,7 +133,7 @@ func TestPatchesInParts(t *testing.T) {
 	pair.wantSame()
 	pair.restart(func() {})
 	pair.wantSame()
-	var held []int64 // first and last offset of each patch, which has a batch of two records
+	var held []int64 // first and last offset of each patch; each holds one batch of two records
 	for at := int64(0); ; {
 		first, last, ok := pair.store.Log(pid(0)).Patched(at)
 		if !ok {
@@ -145,12 +145,12 @@ func TestPatchesInParts(t *testing.T) {
 		t.Errorf("patches hold %v, want %v", held, want)
 	}
 	if first, last, ok := pair.store.Log(pid(0)).Patched(9); !ok || first != 9 || last != 9 {
-		t.Errorf("patched from 9 on: %d to %d, %v; want 9 to 9", first, last, ok)
+		t.Errorf("patched at or after 9: %d to %d, %v; want 9 to 9", first, last, ok)
 	}
 }
 
-// A patch is damaged on flash. Its records are lost again, and can be patched again. After a
-// temporary read error the patch is used again.
+// If a patch is damaged on disk, its records are lost again and can be patched again. After a transient read
+// error, the patch remains in use.
 func TestDamagedPatch(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
@@ -170,7 +170,7 @@ func TestDamagedPatch(t *testing.T) {
 		pair.flip(before[0], at)
 		pair.store.forgetPacks()
 		if c := pair.wantCorrupt(0, first); c.FirstOffset != first || c.LastOffset != next-1 {
-			t.Errorf("lost are %d to %d, want %d to %d", c.FirstOffset, c.LastOffset, first, next-1)
+			t.Errorf("the lost range is %d to %d, want %d to %d", c.FirstOffset, c.LastOffset, first, next-1)
 		}
 		mustPatch(t, g, patch)
 		pair.wantSame()
@@ -179,7 +179,7 @@ func TestDamagedPatch(t *testing.T) {
 			t.Errorf("patches are %v, want one in place of %v", after, before)
 		}
 	}
-	// The next start removes a patch that has lost both headers.
+	// The next Open removes a patch that has lost both headers.
 	pair.restart(func() {
 		pair.change(pair.patchFiles()[0], func(f vfs.File) error {
 			size, _ := f.Size()
@@ -193,7 +193,7 @@ func TestDamagedPatch(t *testing.T) {
 	pair.wantCorrupt(0, first)
 }
 
-// Patches are removed when their records have expired or were truncated, and not before.
+// Patches are removed once their records have expired or been truncated, and no earlier.
 func TestPatchesAreRemoved(t *testing.T) {
 	build := func(t *testing.T) (*replicaPair, *Log) {
 		pair := newReplicaPair(t)
@@ -205,7 +205,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 		pair.wantSame()
 		return pair, pair.store.Log(pid(0))
 	}
-	// wantPatches checks the number of patches, now and after a start.
+	// wantPatches checks the number of patches, both now and after a restart.
 	wantPatches := func(t *testing.T, pair *replicaPair, want int) {
 		t.Helper()
 		pair.store.removeFreedPacks()
@@ -244,8 +244,8 @@ func TestPatchesAreRemoved(t *testing.T) {
 	t.Run("crash before the removal", func(t *testing.T) {
 		pair, g := build(t)
 		mustCommit(t, Entry{Log: g, Truncate: true, Offset: 105})
-		pair.store.pool.freedPacks = nil    // they are not removed
-		for i := int64(105); i < 200; i++ { // other records at these offsets, of another epoch
+		pair.store.pool.freedPacks = nil    // prevent their removal
+		for i := int64(105); i < 200; i++ { // different records at these offsets, in another epoch
 			mustCommit(t, verbatim(g, i, pair.epoch+1, makeBatch(t, fmt.Sprint("other", i))))
 		}
 		if len(pair.patchFiles()) != 29 {
@@ -261,8 +261,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 	})
 }
 
-// A segment was lost, and its records were patched. The log is truncated between two batches of
-// a patch.
+// A lost segment's records are patched, and the log is then truncated between two batches of the patch.
 func TestTruncationInPatch(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(300, 0, 3, 900)
@@ -281,14 +280,15 @@ func TestTruncationInPatch(t *testing.T) {
 	}
 }
 
-// leaveRoomForPatches makes the store count as so full that patches can take only some more bytes.
+// leaveRoomForPatches makes the store appear so full that only the given number of bytes remain for patches.
 func (pair *replicaPair) leaveRoomForPatches(bytes int64) (undo func()) {
 	taken := pair.store.pool.maxBytes + maxPatchOverdraft - pair.store.Stats().TotalBytes - bytes
 	pair.store.pool.countPacks(0, taken)
 	return func() { pair.store.pool.countPacks(0, -taken) }
 }
 
-// Patches exceed MaxBytes as far as they may. Patch then returns an error that tells the operator to replace the disk.
+// Once patches exceed MaxBytes by the maximum amount, Patch returns an error that tells the operator to
+// replace the disk.
 func TestPatchesAreLimited(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(60, 0, 1, 20000)
@@ -311,8 +311,8 @@ func TestPatchesAreLimited(t *testing.T) {
 	}
 }
 
-// A file operation fails while a patch is stored. No file is left, the records can be read from memory, and
-// the next attempt succeeds.
+// If a file operation fails while a patch is being stored, no file is left behind, the records are readable
+// from memory, and the next attempt succeeds.
 func TestFailedPatch(t *testing.T) {
 	for _, op := range []vfstest.Op{vfstest.OpCreate, vfstest.OpWrite, vfstest.OpSync, vfstest.OpRename, vfstest.OpSyncDir} {
 		pair := newReplicaPair(t)
@@ -337,8 +337,8 @@ func TestFailedPatch(t *testing.T) {
 	}
 }
 
-// The power fails at each operation while a log is patched and truncated. Confirmed patches are there
-// afterwards. The other lost records are either there or can be patched again.
+// The power is cut at each operation in turn while a log is patched and truncated. Acknowledged patches must
+// survive. The other lost records must either be present or be patchable again.
 func TestPowerCutWhilePatching(t *testing.T) {
 	tears := []vfstest.Tear{{Sector: 512, Unsynced: vfstest.Noisy}, {Sector: 4096, Unsynced: vfstest.Lost}, {Sector: 4096, Unsynced: vfstest.Kept}, {Sector: 512, Unsynced: vfstest.Mixed}}
 	for n := int64(0); ; n++ {
@@ -388,7 +388,7 @@ func TestPowerCutWhilePatching(t *testing.T) {
 					}
 				}
 				if err != nil || string(out) != string(fetch(t, peer, at, 1)) {
-					t.Fatalf("cut at %s, offset %d is wrong or lost, confirmed were those below %d: %v", pair.disk.CutAt(), at, confirmed, err)
+					t.Fatalf("cut at %s, offset %d is wrong or lost, offsets below %d were acknowledged: %v", pair.disk.CutAt(), at, confirmed, err)
 				}
 			}
 			if names, _ := s.fs.List(s.cfg.segmentDir()); slices.ContainsFunc(names, func(n string) bool { return strings.HasSuffix(n, tmpSuffix) }) {
@@ -399,8 +399,8 @@ func TestPowerCutWhilePatching(t *testing.T) {
 	}
 }
 
-// Reads, patches, truncations and retention run at the same time. Reads return only records that the
-// log had.
+// Reads, patches, truncations and retention run concurrently. Reads must only return records that were in the
+// log.
 func TestPatchDuringOtherWork(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(400, 0, 1, 900)
@@ -427,7 +427,7 @@ func TestPatchDuringOtherWork(t *testing.T) {
 			at := rng.Int64N(400)
 			out, err := g.Read(at, nil, 1000)
 			if err == nil && len(out) > 0 && !strings.HasPrefix(string(fetch(t, peer, at, 1<<20)), string(out)) {
-				t.Errorf("read at %d: the other replica has other bytes", at)
+				t.Errorf("read at %d: the other replica has different bytes", at)
 			}
 		})
 	}
@@ -450,12 +450,12 @@ func TestPatchDuringOtherWork(t *testing.T) {
 	wg.Wait()
 	pair.store.removeFreedPacks()
 	if st := pair.store.Stats(); st.Patches != len(pair.patchFiles()) {
-		t.Errorf("got %d patches in Stats, want %d, as there are files", st.Patches, len(pair.patchFiles()))
+		t.Errorf("got %d patches in Stats, want %d, the number of files", st.Patches, len(pair.patchFiles()))
 	}
 }
 
-// Batches are damaged, with or without the footer of a segment. Verify reports problems. When the batches were
-// patched it lists them as mended. Then a patch is damaged, and is a problem.
+// Batches are damaged, with or without the segment's footer, and Verify reports problems. Once the batches
+// are patched, it lists them as repaired. Damaging a patch makes it a problem again.
 func TestVerifyRepairedRecords(t *testing.T) {
 	for _, footer := range []bool{true, false} {
 		pair := newReplicaPair(t)
@@ -487,26 +487,26 @@ func TestVerifyRepairedRecords(t *testing.T) {
 			pair.restart(func() { pair.flip(pair.store.pool.path(segs.slot), SegmentBytesMin-5) })
 		}
 		if r := check(); len(r.Problems) == 0 || len(r.Mended) > 0 {
-			t.Errorf("footer intact: %v; problems %q, mended %q; want only problems", footer, r.Problems, r.Mended)
+			t.Errorf("footer intact: %v; problems %q, repaired %q; want only problems", footer, r.Problems, r.Mended)
 		}
 		pair.repair(1000)
 		problems := 0
 		if !footer {
-			problems = 2 // without the footer it is unknown which batches were lost
+			problems = 2 // without the footer, it is unknown which batches were lost
 		}
 		if r := check(); len(r.Problems) != problems || len(r.Mended) == 0 {
-			t.Errorf("footer intact: %v; problems %q, mended %q; want %d problems", footer, r.Problems, r.Mended, problems)
+			t.Errorf("footer intact: %v; problems %q, repaired %q; want %d problems", footer, r.Problems, r.Mended, problems)
 		}
 		pair.flip(pair.patchFiles()[0], packed.HeaderLen+60)
 		patchDamaged = true
 		if r := check(); len(r.Problems) <= problems || len(r.Mended) == 0 {
-			t.Errorf("footer intact: %v, patch damaged; problems %q, mended %q; want another problem", footer, r.Problems, r.Mended)
+			t.Errorf("footer intact: %v, patch damaged; problems %q, repaired %q; want another problem", footer, r.Problems, r.Mended)
 		}
 	}
 }
 
-// The last batch of a log is lost, in a segment without a footer, and so is a batch of another log. Only the other
-// batch is patched. Verify still reports a problem.
+// In a segment without a footer, the last batch of one log and a batch of another log are lost. Only the
+// latter is patched, so Verify must still report a problem.
 func TestVerifyLostEndOfLog(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.append(2, 1, 30)
@@ -520,13 +520,13 @@ func TestVerifyLostEndOfLog(t *testing.T) {
 	pair.restart(func() {
 		r := verifyStore(t, pair.disk, "store")
 		if len(r.Problems) == 0 {
-			t.Errorf("got no problem, want one about record 0 of partition 1; mended %q", r.Mended)
+			t.Errorf("got no problem, want one about record 0 of partition 1; repaired %q", r.Mended)
 		}
 	})
 }
 
-// Flash lost the snapshots, and with them the epochs of a log. Patches are accepted only if the batches on both
-// sides prove their epoch. Older patches stay.
+// The disk loses the snapshots, and with them a log's epochs. New patches are accepted only if the batches on
+// both sides prove their epoch. Existing patches are kept.
 func TestPatchWithoutEpochs(t *testing.T) {
 	pair := newReplicaPair(t)
 	for epoch := range int32(6) {
@@ -541,7 +541,7 @@ func TestPatchWithoutEpochs(t *testing.T) {
 	newer := fetch(t, peer, 7, 1)
 	batch.Stamp(newer, 7, 9)
 	if _, err := pair.store.Log(pid(0)).Patch(newer); !errors.Is(err, ErrForeignBatch) {
-		t.Errorf("a patch of a newer epoch than the log has: %v, want ErrForeignBatch", err)
+		t.Errorf("a patch with a newer epoch than the log has: %v, want ErrForeignBatch", err)
 	}
 	pair.damageBatch(0, 29)
 	if _, err := pair.store.Log(pid(0)).Patch(fetch(t, peer, 29, 1)); !errors.Is(err, ErrForeignBatch) {

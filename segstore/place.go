@@ -10,16 +10,17 @@ import (
 	"cistern/segstore/segment"
 )
 
-// Values of Log.open. For each log, a commit has either batches or one cut (a truncation or restart).
+// Values of Log.open. For any one log, a commit contains either batches or a single cut (a truncation or
+// reset).
 const (
 	openNone    = iota
-	openBatches // not shared
-	openShared  // batches that followers may have before they are written
+	openBatches // batches that are not shared with followers early
+	openShared  // batches that followers may fetch before they are written
 	openTruncation
 )
 
-// place puts an entry into the open commit. If there is no room, it writes the commit first, and begins
-// another segment if needed. l.work is held.
+// place adds an entry to the open commit. If the entry does not fit, the commit is written first, and a new
+// segment is started if necessary. l.writeMu must be held.
 func (l *lane) place(e *Entry) error {
 	if e.isTruncation() {
 		return l.placeCut(e)
@@ -27,7 +28,7 @@ func (l *lane) place(e *Entry) error {
 	g := e.Log
 	h, err := batch.ParseHeader(e.Batch)
 	if err != nil || h.Size() != len(e.Batch) {
-		return fmt.Errorf("%s: not one whole batch: %w", g.Partition(), errors.Join(err, batch.ErrMalformed))
+		return fmt.Errorf("%s: not exactly one complete batch: %w", g.Partition(), errors.Join(err, batch.ErrMalformed))
 	}
 	need := segment.FrameHeaderLen + len(e.Batch)
 	l.flushConflicting(e)
@@ -47,8 +48,8 @@ func (l *lane) place(e *Entry) error {
 	return nil
 }
 
-// flushConflicting writes the open commit if e can't be in the same commit as the log's entries
-// there. l.work is held.
+// flushConflicting writes the open commit if e cannot share a commit with the entries that its log already
+// has in it. l.writeMu must be held.
 func (l *lane) flushConflicting(e *Entry) {
 	if open := e.Log.open; open == openTruncation || open != openNone && e.isTruncation() {
 		l.flush()
@@ -59,14 +60,14 @@ func (l *lane) flushConflicting(e *Entry) {
 func (l *Log) checkNext(h batch.Header) error {
 	switch {
 	case h.BaseOffset != l.next:
-		return fmt.Errorf("%s: batch begins at %d, the log ends at %d: %w", l.Partition(), h.BaseOffset, l.next, ErrWrongOffset)
+		return fmt.Errorf("%s: batch starts at %d, but the log ends at %d: %w", l.Partition(), h.BaseOffset, l.next, ErrWrongOffset)
 	case h.LeaderEpoch < l.lastEpoch:
-		return fmt.Errorf("%s: batch at %d is of leader epoch %d, the log has reached %d: %w", l.Partition(), l.next, h.LeaderEpoch, l.lastEpoch, ErrWrongEpoch)
+		return fmt.Errorf("%s: batch at %d has leader epoch %d, but the log has reached %d: %w", l.Partition(), l.next, h.LeaderEpoch, l.lastEpoch, ErrWrongEpoch)
 	}
 	return nil
 }
 
-// admit returns the leader epoch for a batch, or an error if the batch is refused. l.work is held.
+// admit returns the leader epoch for a batch, or an error if the batch is rejected. l.writeMu must be held.
 func (l *lane) admit(e *Entry, h batch.Header) (epoch int32, err error) {
 	g := e.Log
 	epoch = h.LeaderEpoch
@@ -80,16 +81,16 @@ func (l *lane) admit(e *Entry, h batch.Header) (epoch int32, err error) {
 	}
 	switch {
 	case e.Verbatim && epoch != h.LeaderEpoch:
-		return 0, fmt.Errorf("%s: batch at %d is of leader epoch %d, admitted was %d: %w", g.Partition(), g.next, h.LeaderEpoch, epoch, ErrWrongEpoch)
+		return 0, fmt.Errorf("%s: batch at %d has leader epoch %d, but epoch %d was admitted: %w", g.Partition(), g.next, h.LeaderEpoch, epoch, ErrWrongEpoch)
 	case epoch < g.lastEpoch:
-		return 0, fmt.Errorf("%s: leader epoch %d, the log has reached %d: %w", g.Partition(), epoch, g.lastEpoch, ErrWrongEpoch)
+		return 0, fmt.Errorf("%s: got leader epoch %d, but the log has reached %d: %w", g.Partition(), epoch, g.lastEpoch, ErrWrongEpoch)
 	case !e.Verbatim && epoch <= g.refusedEpoch:
 		return 0, fmt.Errorf("%s: leader epoch %d: %w", g.Partition(), epoch, ErrEpochSpent)
 	}
 	return epoch, nil
 }
 
-// append puts a batch into the open commit, which has room for it. l.work is held.
+// append adds a batch to the open commit, which must have space for it. l.writeMu must be held.
 func (l *lane) append(e *Entry, h batch.Header, epoch int32) {
 	g := e.Log
 	pos, payload := l.enc.End(append(l.enc.Begin(segment.FrameBatch, g.ref), e.Batch...))
@@ -109,11 +110,11 @@ func (l *lane) append(e *Entry, h batch.Header, epoch int32) {
 	l.placed = append(l.placed, placed{entry: e, next: g.next, epoch: epoch, times: packed.TimesOf(&h), pos: pos, frameSize: segment.FrameHeaderLen + len(e.Batch)})
 }
 
-// placeCut puts a truncation or a restart into the open commit. l.work is held.
+// placeCut adds a truncation or reset to the open commit. l.writeMu must be held.
 func (l *lane) placeCut(e *Entry) error {
 	g := e.Log
 	l.flushConflicting(e)
-	if err := l.reserve(segment.FrameHeaderLen+24, forFacts); err != nil { // before the checks: it may free records above Offset
+	if err := l.reserve(segment.FrameHeaderLen+24, forFacts); err != nil { // must precede the checks, since it may free records above Offset
 		return err
 	}
 	at, kind := e.Offset, segment.FrameTruncate
@@ -144,7 +145,7 @@ func (l *lane) placeCut(e *Entry) error {
 	return nil
 }
 
-// reserve makes room for need more bytes in the open commit. l.work is held.
+// reserve makes space for need more bytes in the open commit. l.writeMu must be held.
 func (l *lane) reserve(need int, d demand) error {
 	if l.latched != nil {
 		return l.latched
@@ -179,28 +180,28 @@ func (l *lane) reserve(need int, d demand) error {
 	return nil
 }
 
-// fits begins the next commit if none is open, and reports whether it has room for need more bytes. While
-// there is no slot for the next segment, a part of this one is left for the list of live segments: see listLive.
-// l.work is held.
+// fits starts the next commit if none is open, and reports whether it has space for need more bytes. While no
+// slot is available for the next segment, part of this segment is held back for the list of live segments
+// (see listLive). l.writeMu must be held.
 func (l *lane) fits(need int) bool {
 	if !l.begun {
 		l.enc.Reset(l.header, l.pos)
 		l.begun = true
 	}
 	room := l.room()
-	isFirst := l.pos == 0 && len(l.placed)+len(l.changes) == 0 // it may need the whole segment
+	isFirst := l.pos == 0 && len(l.placed)+len(l.changes) == 0 // the first entry may need the whole segment
 	if !isFirst && l.store.pool.isExhausted() {
 		room -= int(l.header.SizeBytes) / listShare
 	}
 	return need <= room
 }
 
-// listShare is the part of a segment that is left for the list of live segments, and for the facts that
-// must not be durable later than the list.
+// listShare sets the fraction of a segment (1/listShare) that is held back for the list of live segments and
+// for the state entries that must be durable no later than the list.
 const listShare = 8
 
-// room returns how many bytes the open commit can take, before the footer that the segment would have
-// with one more batch. l.work is held.
+// room returns how many more bytes the open commit can hold, allowing for the footer that the segment would
+// need with one more batch. l.writeMu must be held.
 func (l *lane) room() int {
 	partitions, batches := len(l.placed)+1, len(l.placed)+1
 	if l.pos > 0 {

@@ -19,78 +19,78 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// pool manages the segment files. A new file is filled with zeros, or only allocated while commits are large.
-// From then on it is only overwritten, so that a commit costs one flush on every file system. A file is
-// deleted only if the configured segment size has changed, or if repacking has made it redundant or needs its space.
-// The pool also accounts for the space of packed files, and removes them.
+// pool manages the segment files. A new file is filled with zeros, or merely allocated while commits are
+// large. After that it is only ever overwritten, so a commit costs a single flush on any file system. A file
+// is deleted only if the configured segment size has changed, or if repacking has made it redundant or needs
+// its space. The pool also accounts for the space used by packed files, and removes them.
 //
-// A file's number is its slot. Its header has the ID of the segment in it, so that
-// recycling needs no rename, and no sync of the folder.
+// A file's number is called its slot. The ID of the segment it currently holds is stored in its header, so
+// recycling a file requires neither a rename nor a directory sync.
 type pool struct {
 	fs       vfs.FS
 	dir      string
-	size     int64 // of a new segment
+	size     int64 // size of a new segment
 	maxBytes int64
 	sleep    func(time.Duration)
 
-	makeMu  sync.Mutex   // one file is made at a time
-	waiting atomic.Int32 // calls of take that wait for makeMu: refill then makes no pauses
+	makeMu  sync.Mutex   // serializes file creation
+	waiting atomic.Int32 // number of take calls waiting for makeMu; refill does not pause while there are any
 
-	largeCommits atomic.Bool // the segment that was sealed last had them, see largeCommitBytes
-	hasRepacked  atomic.Bool // the segment that was freed last was repacked, so its slot is used again soon
-	mayGrow      atomic.Bool // a segment was sealed since refill last made a slot for wear leveling
+	largeCommits atomic.Bool // the most recently sealed segment had large commits; see largeCommitBytes
+	hasRepacked  atomic.Bool // the most recently freed segment was repacked, so its slot will be reused soon
+	mayGrow      atomic.Bool // a segment has been sealed since refill last created a slot for wear leveling
 
-	removeMu sync.Mutex // held while freed packs are removed
+	removeMu sync.Mutex // held while removing freed packs
 
 	mu         sync.Mutex
 	spare      []uint32
-	footers    map[uint32]uint64 // spare slots that Open knows only by a footer, with its segment ID: see eraseTornSegment
+	footers    map[uint32]uint64 // segment ID of each spare slot for which Open read only the footer; see eraseTornSegment
 	pending    []pendingFree
 	freedPacks []freedPack
-	freed      uint64 // number of calls of free and freePack
-	durable    uint64 // the highest mark of makeSpare
-	total      int64  // bytes of all files
-	ceiling    int64  // maxBytes, or the lowest total since Open if that is more: the limit was lowered
-	extraBytes int64  // by which the files may exceed maxBytes: see Store.extendLimit
-	slots      int    // segment files
-	packs      int    // packed files
-	packBytes  int64  // a part of total
-	freedBytes int64  // of freedPacks: a part of packBytes
+	freed      uint64 // number of calls to free and freePack
+	durable    uint64 // highest mark passed to makeSpare
+	total      int64  // total size of all files, in bytes
+	ceiling    int64  // maxBytes or, if the limit was lowered, the lowest total since Open, whichever is greater
+	extraBytes int64  // how far the files may exceed maxBytes; see Store.extendLimit
+	slots      int    // number of segment files
+	packs      int    // number of packed files
+	packBytes  int64  // included in total
+	freedBytes int64  // size of freedPacks; included in packBytes
 	nextSlot   uint32
 	noSpace    time.Time // when the file system was last full
-	isTight    bool      // it was full when a slot was last to be made
+	isTight    bool      // the file system was full at the last attempt to create a slot
 }
 
-// pendingFree is a slot whose segment has expired. The slot may be overwritten only when the
-// expiry is durable. Otherwise the segment would be live again after a power cut, and
-// half overwritten.
+// pendingFree is a slot whose segment has expired. The slot must not be overwritten until the expiry is
+// durable, or a power failure could bring the segment back half overwritten.
 type pendingFree struct {
 	slot uint32
-	seq  uint64 // pool.freed after the call; later snapshots don't list the segment. 0 after putFailed.
+	seq  uint64 // pool.freed after the call (later snapshots omit the segment); 0 after putFailed
 }
 
-// freedPack is a packed file that is not needed any more. It may be removed only when the new start of its log is
-// durable. Otherwise its records would count as lost after a power cut.
+// freedPack is a packed file that is no longer needed. It must not be removed until its log's new start
+// offset is durable, or its records would count as lost after a power failure.
 type freedPack struct {
 	name    fileName
 	size    int64
 	seq     uint64 // as in pendingFree
-	removed func() // called when the removal is durable
+	removed func() // called once the removal is durable
 }
 
 const (
 	slotSuffix    = ".seg"
 	tmpSuffix     = ".tmp"
 	zeroChunk     = 256 << 10
-	noSpaceRetry  = 10 * time.Second // pause after the file system had no room
+	noSpaceRetry  = 10 * time.Second // backoff after the file system ran out of space
 	zeroPaceSleep = 20 * time.Millisecond
 )
 
-// largeCommitBytes is the average size of commits from which new files are only allocated. They read as zeros too. The first
-// write to their blocks costs a second flush and 12 KiB, which is less than zeros for a commit of this size.
+// largeCommitBytes is the average commit size at which new files are allocated instead of zero-filled.
+// Allocated files also read as zeros. The first write to their blocks costs a second flush and 12 KiB, which
+// for commits this large is cheaper than writing the zeros.
 const largeCommitBytes = 64 << 10
 
-// fileName is the name of a file in the directory of the segments.
+// fileName is the name of a file in the segment directory.
 type fileName struct {
 	number uint32
 	suffix string
@@ -114,14 +114,15 @@ func parseName(name, suffix string) (uint32, bool) {
 func (p *pool) path(slot uint32) string     { return p.pathOf(slotFile(slot)) }
 func (p *pool) pathOf(name fileName) string { return filepath.Join(p.dir, name.String()) }
 
-// limit returns the most bytes that the files may take. The mutex is held.
+// limit returns the maximum total size of the files. p.mu must be held.
 func (p *pool) limit() int64 { return p.maxBytes + p.extraBytes }
 
-// setLimit raises the limit to least, or lowers it to most, but never below least or maxBytes. It reports whether it has raised it.
+// setLimit raises the limit to least or lowers it to most, but never sets it below least or maxBytes. It
+// reports whether the limit was raised.
 func (p *pool) setLimit(least, most int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	before, current := p.extraBytes, max(p.limit(), p.ceiling) // the last process may have had a higher limit
+	before, current := p.extraBytes, max(p.limit(), p.ceiling) // the previous process may have had a higher limit
 	p.extraBytes = max(0, max(least, min(current, most))-p.maxBytes)
 	return p.extraBytes > before
 }
@@ -133,8 +134,8 @@ func (p *pool) extraSlots() int {
 	return int((p.extraBytes + p.size - 1) / p.size)
 }
 
-// take returns a slot for a new segment: a spare one, or else a new file. It leaves
-// keep slots free. If keep is 0, the new file may exceed maxBytes.
+// take returns a slot for a new segment, using a spare slot if possible and creating a file otherwise. It
+// leaves keep slots free. If keep is 0, a new file may exceed maxBytes.
 func (p *pool) take(keep int) (uint32, error) {
 	if slot, ok := p.pop(keep); ok {
 		return slot, nil
@@ -149,7 +150,7 @@ func (p *pool) take(keep int) (uint32, error) {
 		}
 		slot, err := p.make(context.Background(), 0, keep == 0)
 		if errors.Is(err, ErrFull) {
-			p.makeSpare(0) // the next call tries the failed slots: see putFailed
+			p.makeSpare(0) // let the next call try the failed slots; see putFailed
 		}
 		if err != nil {
 			return 0, err
@@ -158,7 +159,7 @@ func (p *pool) take(keep int) (uint32, error) {
 	}
 }
 
-// pop returns a spare slot, if keep others are left, pending ones included.
+// pop returns a spare slot, provided that keep others remain, counting pending ones.
 func (p *pool) pop(keep int) (uint32, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -170,7 +171,7 @@ func (p *pool) pop(keep int) (uint32, bool) {
 	return slot, true
 }
 
-// free adds a slot that may be used when the expiry of its segment is durable.
+// free adds a slot that becomes usable once the expiry of its segment is durable.
 func (p *pool) free(slot uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -178,8 +179,8 @@ func (p *pool) free(slot uint32) {
 	p.pending = append(p.pending, pendingFree{slot, p.freed})
 }
 
-// mark returns the argument for makeSpare, and whether makeSpare will find slots to make spare.
-// Call makeSpare when a snapshot that was taken after mark is on flash.
+// mark returns a value to pass to makeSpare, and whether doing so would make any slots spare. Call makeSpare
+// once a snapshot taken after the call to mark is on disk.
 func (p *pool) mark() (mark uint64, useful bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -193,8 +194,8 @@ func (p *pool) durableMark() uint64 {
 	return p.durable
 }
 
-// isWaiting reports whether freed space is needed, and waits for a list of the live segments to be on flash: no slot is
-// spare, the files exceed maxBytes, or a pack is to be removed.
+// isWaiting reports whether freed space is needed but cannot be used until a list of the live segments is on
+// disk. It is needed if no slot is spare, the files exceed maxBytes, or a pack is due for removal.
 func (p *pool) isWaiting() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -203,21 +204,22 @@ func (p *pool) isWaiting() bool {
 	return hasPack || isShort && p.freed > p.durable
 }
 
-// canTradeSlot reports whether a new segment would cost no spare slot, since its snapshot makes a freed one spare.
+// canTradeSlot reports whether starting a new segment would not reduce the number of spare slots, because its
+// snapshot would make a freed slot spare.
 func (p *pool) canTradeSlot() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.spare) > 0 && len(p.pending) > 0
 }
 
-// isExhausted reports whether no slot is spare and no file can be made, as far as is known.
+// isExhausted reports whether, as far as is known, no slot is spare and no new file can be created.
 func (p *pool) isExhausted() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.spare) == 0 && (p.total+p.size > p.limit() || !p.noSpace.IsZero())
 }
 
-// makeSpare makes slots spare when a snapshot without their segments is on flash.
+// makeSpare makes freed slots spare once a snapshot without their segments is on disk.
 func (p *pool) makeSpare(mark uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -228,8 +230,8 @@ func (p *pool) makeSpare(mark uint64) {
 	}
 }
 
-// room returns how many slots are free, will be free, or can be made below the limit. Slots
-// made for facts beyond that are subtracted.
+// room returns the number of slots that are free, will become free, or can be created within the limit. Slots
+// created beyond the limit for state entries are subtracted.
 func (p *pool) room() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -240,7 +242,7 @@ func (p *pool) room() int {
 	return n + more
 }
 
-// roomOnDisk is like room, but leaves out the slots for which the file system has no space.
+// roomOnDisk is like freeSlots, but excludes slots for which the file system has no space.
 func (p *pool) roomOnDisk() int {
 	free, err := p.fs.Free(p.dir)
 	if err != nil {
@@ -252,7 +254,8 @@ func (p *pool) roomOnDisk() int {
 	return int(min(int64(p.room()), slots))
 }
 
-// usableSlots returns the size of the store in slots: maxBytes, or less if the file system is the limit.
+// usableSlots returns the size of the store in slots, based on maxBytes or on the file system's capacity if
+// that is smaller.
 func (p *pool) usableSlots() int {
 	free, err := p.fs.Free(p.dir)
 	p.mu.Lock()
@@ -267,45 +270,48 @@ func (p *pool) usableSlots() int {
 	return int(bytes / p.size)
 }
 
-// slotsOfFreedPacks returns how many more slots can be made when the freed packs are removed. The mutex is held.
+// slotsOfFreedPacks returns how many more slots can be created once the freed packs are removed. p.mu must be
+// held.
 func (p *pool) slotsOfFreedPacks() int {
 	free := max(0, p.limit()-p.total)
 	return int((free+p.freedBytes)/p.size - free/p.size)
 }
 
-// put adds an unused slot to the spare ones.
+// put adds an unused slot to the spares.
 func (p *pool) put(slot uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.spare = append(p.spare, slot)
 }
 
-// putFailed returns a slot whose first commit has failed. It becomes spare after the next successful commit, or when there is no
-// space for another file. So a bad sector is avoided for now, and a disk that fails for a while doesn't use up the store.
+// putFailed takes back a slot whose first commit failed. The slot becomes spare after the next successful
+// commit, or when there is no space for another file. This avoids a bad sector for the time being, without
+// letting a temporarily failing disk use up the whole store.
 func (p *pool) putFailed(slot uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.pending = slices.Insert(p.pending, 0, pendingFree{slot: slot})
 }
 
-// footerID returns the segment ID in the footer of a slot whose header was not checked since Open. For other slots it returns 0.
+// footerID returns the segment ID in the footer of a slot whose header has not been checked since Open. For
+// any other slot it returns 0.
 func (p *pool) footerID(slot uint32) uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.footers[slot]
 }
 
-// forgetFooter is called when the header of a slot was checked.
+// forgetFooter is called once a slot's header has been checked.
 func (p *pool) forgetFooter(slot uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.footers, slot)
 }
 
-// discard removes a slot's file for good.
+// discard permanently removes a slot's file.
 func (p *pool) discard(slot uint32, size int64) {
 	if err := p.fs.Remove(p.path(slot)); err != nil {
-		return // the file stays, and its size counts, until the next start
+		return // the file remains, and counts toward the total, until the next Open
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -318,7 +324,8 @@ func (p *pool) usage() (total, spareBytes int64, spare int) {
 	return p.total, int64(len(p.spare)+len(p.pending)) * p.size, len(p.spare)
 }
 
-// refill makes slots until want are spare, slowly: zeroing at full speed stalls cheap cards.
+// refill creates slots until want of them are spare. It works slowly, because zeroing at full speed stalls
+// cheap SD cards.
 func (p *pool) refill(ctx context.Context, want int) {
 	p.makeMu.Lock()
 	defer p.makeMu.Unlock()
@@ -331,16 +338,16 @@ func (p *pool) refill(ctx context.Context, want int) {
 		}
 		slot, err := p.make(ctx, zeroPaceSleep, false)
 		if err != nil {
-			return // take tries again, and returns the error
+			return // take will retry and return the error
 		}
 		p.put(slot)
 	}
 }
 
-// isStillTight reports whether the file system was full, and has only a part of a slot free now. An attempt to make a slot would
-// take that space from the packs for a while.
+// isStillTight reports whether the file system was full and still has less than a slot's worth of free space.
+// Trying to create a slot would temporarily take that space away from the packs.
 func (p *pool) isStillTight() bool {
-	free, _ := p.fs.Free(p.dir) // 0 after an error
+	free, _ := p.fs.Free(p.dir) // 0 on error
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.isTight || free == 0 || free >= p.size {
@@ -350,8 +357,8 @@ func (p *pool) isStillTight() bool {
 	return true
 }
 
-// make creates a file that reads as zeros, and syncs it and its name. If must is set, it may
-// exceed maxBytes. Callers hold makeMu.
+// make creates a file that reads as zeros, and syncs the file and its directory entry. If must is set, the
+// file may exceed maxBytes. makeMu must be held.
 func (p *pool) make(ctx context.Context, pause time.Duration, must bool) (uint32, error) {
 	p.removeFreedPacks()
 	p.mu.Lock()
@@ -377,7 +384,7 @@ func (p *pool) make(ctx context.Context, pause time.Duration, must bool) (uint32
 		p.noSpace = time.Now()
 		return 0, fmt.Errorf("%w (%v)", ErrFull, err)
 	}
-	return 0, fmt.Errorf("make segment %s: %w", slotName(slot), err)
+	return 0, fmt.Errorf("create segment %s: %w", slotName(slot), err)
 }
 
 // noSpace reports whether err means that the file system or the user's quota is full.
@@ -415,8 +422,7 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 			return err
 		}
 		if pause > 0 && p.waiting.Load() == 0 {
-			// Syncing piece by piece keeps each stall short. The pause leaves
-			// the card time for commits.
+			// Syncing chunk by chunk keeps each stall short, and the pause gives commits time on the disk.
 			if err := f.Sync(); err != nil {
 				return err
 			}
@@ -426,35 +432,37 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 	return f.Sync()
 }
 
-// The journal keeps 1/journalShare of the store, within these numbers of slots.
+// The journal keeps 1/journalShare of the store, clamped to these numbers of slots.
 const (
 	journalShare    = 16
 	minJournalSlots = 4
 	maxJournalSlots = 32
 )
 
-// journalSlots returns the number of slots that packs leave to the journal. It uses them in turn, although repacking
-// would get along with fewer: cheap SD cards level wear poorly.
+// journalSlots returns the number of slots that packs must leave to the journal. The journal rotates through
+// all of them, even though repacking would let it manage with fewer, because cheap SD cards have poor wear
+// leveling.
 func (p *pool) journalSlots() int {
 	all := p.maxBytes / p.size
 	return int(min(max(all/journalShare, minJournalSlots), maxJournalSlots, all-1))
 }
 
-// needsMoreSlots reports whether repacking keeps the journal below journalSlots. It returns true at most once for each
-// sealed segment, so that zeroing is spread out as it is without repacking.
+// needsMoreSlots reports whether repacking is keeping the journal below journalSlots. It returns true at most
+// once per sealed segment, so that zeroing is spread out just as it is without repacking.
 func (p *pool) needsMoreSlots() bool {
 	slots, _ := p.slotFiles()
 	return slots < p.journalSlots() && p.hasRepacked.Load() && p.mayGrow.Swap(false)
 }
 
-// slotFiles returns the number of segment files, and the number that the next one gets.
+// slotFiles returns the number of segment files and the next slot number.
 func (p *pool) slotFiles() (slots int, next uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.slots, p.nextSlot
 }
 
-// canReserveForRepacking reports whether the store is large enough to keep a slot whose space repacking may take.
+// canReserveForRepacking reports whether the store is large enough to reserve a slot's worth of space for
+// repacking.
 func (p *pool) canReserveForRepacking() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -478,7 +486,8 @@ func (p *pool) exceedsLimit() bool {
 	return p.total > p.limit()
 }
 
-// withdraw takes a spare slot that is to be deleted, if more than keep are spare. Call deleteWithdrawn or restore next.
+// withdraw takes a spare slot for deletion if there are more than keep of them. The caller must follow up
+// with deleteWithdrawn or restore.
 func (p *pool) withdraw(keep int) (slot uint32, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -510,10 +519,11 @@ func (p *pool) restore(slot uint32) {
 	p.slots++
 }
 
-// packLimit returns the most bytes that packs may take.
+// packLimit returns the maximum total size of packs.
 func (p *pool) packLimit() int64 { return p.maxBytes - int64(p.journalSlots())*p.size }
 
-// packRoom returns how many bytes new packs can get: see Store.allocate. beyondLimit ignores packLimit.
+// packRoom returns how many bytes are available for new packs; see Store.allocate. beyondLimit is the same
+// amount when packLimit is ignored.
 func (p *pool) packRoom() (room, beyondLimit int64) {
 	p.mu.Lock()
 	ofSlots, isTight := int64(max(0, len(p.spare)-1))*p.size, p.isTight
@@ -521,21 +531,21 @@ func (p *pool) packRoom() (room, beyondLimit int64) {
 	beyondLimit = max(p.limit()-p.total+ofSlots, min(max(p.ceiling, p.limit())-p.total, 0)+p.size)
 	p.mu.Unlock()
 	if isTight {
-		free, _ := p.fs.Free(p.dir) // 0 after an error
+		free, _ := p.fs.Free(p.dir) // 0 on error
 		beyondLimit = min(beyondLimit, free+ofSlots)
 	}
 	return min(belowLimit, beyondLimit), beyondLimit
 }
 
-// packUsage returns the number of packed files, and their bytes.
+// packUsage returns the number and total size of the packed files.
 func (p *pool) packUsage() (files int, bytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.packs, p.packBytes
 }
 
-// allocate takes n bytes for a pack that is being written, unless all files would then exceed the limit. With an overdraft
-// they may exceed the ceiling by that much.
+// allocate claims n bytes for a pack that is being written, unless that would take the files over the limit.
+// With a nonzero overdraft, they may exceed the ceiling by that much.
 func (p *pool) allocate(n, overdraft int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -546,14 +556,14 @@ func (p *pool) allocate(n, overdraft int64) bool {
 	return true
 }
 
-// countPacks changes the number and the bytes of packed files.
+// countPacks adjusts the number and total size of the packed files.
 func (p *pool) countPacks(files int, bytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.packs, p.packBytes, p.total = p.packs+files, p.packBytes+bytes, p.total+bytes
 }
 
-// freePack is like free, for a packed file: see freedPack.
+// freePack is like free, but for a packed file; see freedPack.
 func (p *pool) freePack(name fileName, size int64, removed func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -561,8 +571,8 @@ func (p *pool) freePack(name fileName, size int64, removed func()) {
 	p.freedPacks, p.freedBytes = append(p.freedPacks, freedPack{name, size, p.freed, removed}), p.freedBytes+size
 }
 
-// removeFreedPacks removes the freed packs that may be removed by now, and reports whether there were some. A file that
-// can't be removed stays, and its size counts, until the next start.
+// removeFreedPacks removes the freed packs that are now safe to remove, and reports whether there were any. A
+// file that cannot be removed remains, and counts toward the total, until the next Open.
 func (p *pool) removeFreedPacks() bool {
 	p.removeMu.Lock()
 	defer p.removeMu.Unlock()
@@ -579,7 +589,7 @@ func (p *pool) removeFreedPacks() bool {
 			p.packs, p.packBytes, p.total = p.packs-1, p.packBytes-f.size, p.total-f.size
 			removed = append(removed, f.removed)
 			if !p.noSpace.IsZero() {
-				p.noSpace = time.Now().Add(-noSpaceRetry) // the next slot may fit
+				p.noSpace = time.Now().Add(-noSpaceRetry) // the next slot may fit now
 			}
 		}
 		p.mu.Unlock()

@@ -10,11 +10,11 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// allocatingFS counts the files that are created, and those of them that are allocated.
+// allocatingFS counts the files that are created, and how many of them are allocated.
 type allocatingFS struct {
 	vfs.FS
 	created, allocated int
-	err                error // of Allocate
+	err                error // returned by Allocate
 }
 
 type allocatedFile struct {
@@ -39,8 +39,8 @@ func (f allocatedFile) Allocate(size int64) error {
 	return f.Allocator.Allocate(size)
 }
 
-// New files are not filled with zeros while commits are large, if the file system can allocate them. Their records survive
-// a crash like all others.
+// While commits are large, new files are allocated instead of zero-filled if the file system supports it.
+// Their records survive a crash like any others.
 func TestLargeCommitsAreWrittenOnce(t *testing.T) {
 	const segmentBytes, segments = 512 << 10, 8
 	for name, test := range map[string]struct {

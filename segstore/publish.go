@@ -2,7 +2,7 @@ package segstore
 
 import "cistern/segstore/segment"
 
-// noteEpochs notes the leader epochs that begin in this commit. l.work is held.
+// noteEpochs records the leader epochs that start in this commit. l.writeMu must be held.
 func (l *lane) noteEpochs() {
 	for _, p := range l.placed {
 		if g := p.entry.Log; !p.entry.isTruncation() {
@@ -16,9 +16,9 @@ func (l *lane) noteEpochs() {
 	}
 }
 
-// share gives followers the batches that are about to be written, so that they and this
-// gateway sync at the same time. The batches stay in the encoder's buffer, which
-// is not used again before publish or undo. l.work is held.
+// share makes the batches that are about to be written available to followers, so that they can sync in
+// parallel with this gateway. The batches stay in the encoder's buffer, which is not reused until publish or
+// undo has run. l.writeMu must be held.
 func (l *lane) share(commit []byte) {
 	if len(l.shared) == 0 {
 		return
@@ -38,9 +38,9 @@ func (l *lane) share(commit []byte) {
 	}
 }
 
-// publish moves the ends of the logs when a commit is on flash. Cuts move the bounds first, and
-// then change the index. So a reader that took the bounds before sees in Log.truncations that they
-// have moved, and one that takes them after does not request removed records. l.work is held.
+// publish advances the end offsets of the logs once a commit is on disk. Cuts update the bounds before the
+// index. A reader that got the bounds earlier can then tell from Log.truncations that they have changed, and
+// a reader that gets them later does not ask for removed records. l.writeMu must be held.
 func (l *lane) publish() {
 	l.active.lastSeq, l.active.age = l.seq-1, l.store.age()
 	for _, p := range l.placed {
@@ -60,7 +60,7 @@ func (l *lane) publish() {
 	}
 }
 
-// cutBounds applies a truncation or restart to its log. l.work is held.
+// cutBounds applies a truncation or reset to its log. l.writeMu must be held.
 func (l *lane) cutBounds(p placed) {
 	g := p.entry.Log
 	g.mu.Lock()
@@ -72,7 +72,8 @@ func (l *lane) cutBounds(p placed) {
 	g.truncateTo(l.active.id, p.next)
 }
 
-// updateIndex adds the open commit to the active segment's index. l.work is held; it takes l.activeMu.
+// updateIndex adds the open commit to the active segment's index. l.writeMu must be held. It acquires
+// l.activeMu.
 func (l *lane) updateIndex() {
 	l.activeMu.Lock()
 	defer l.activeMu.Unlock()
@@ -93,9 +94,9 @@ func (l *lane) updateIndex() {
 	}
 }
 
-// undo takes a failed commit's entries out of the logs. If followers may have fetched batches of it,
-// its leader epoch takes no more batches: followers could not distinguish new batches at the same
-// offsets from these. l.work is held.
+// undo removes the entries of a failed commit from their logs. If followers may have fetched any of its
+// batches, no more batches are accepted in that leader epoch, because followers could not tell them from the
+// failed ones at the same offsets. l.writeMu must be held.
 func (l *lane) undo() {
 	for _, p := range l.placed {
 		g := p.entry.Log

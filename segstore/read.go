@@ -17,19 +17,18 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Read appends whole batches to buf, and returns it. The first batch contains offset,
-// and may begin below it. The last one ends at or below the high watermark. Read appends
-// at most sizeMax bytes, but at least one batch. If offset is the high watermark, it
-// appends none.
+// Read appends whole batches to buf and returns the result. The first batch contains offset and may start
+// below it. The last one ends at or below the high watermark. Read appends at most sizeMax bytes, but always
+// at least one batch, unless offset is the high watermark, in which case it appends nothing.
 //
-// Errors: ErrOffsetOutOfRange if offset is below the start or above the high watermark;
-// *CorruptError if the disk has lost the batch: it returned other bytes, or no file has it. After any other error, such as an
-// *UnreadableError, the caller should try again.
+// It returns [ErrOffsetOutOfRange] if offset is below the start offset or above the high watermark. It
+// returns a [*CorruptError] if the batch is lost, meaning that the disk returned different bytes or no file
+// contains it. After any other error, such as an [*UnreadableError], the caller should retry.
 func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	return l.readTo(l.visible, offset, buf, sizeMax)
 }
 
-// bounds are the offsets between which a log may be read at one moment.
+// bounds is a point-in-time view of the offsets between which a log may be read.
 type bounds struct {
 	start, limit int64
 	truncations  uint64
@@ -37,13 +36,14 @@ type bounds struct {
 	isPaced      bool // see ReadPaced
 }
 
-// visible returns the bounds for readers. synced returns the bounds of the records on flash.
+// visible returns the bounds for ordinary readers, which end at the high watermark.
 func (l *Log) visible() bounds {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return bounds{start: l.start, limit: l.hw, truncations: l.truncations, packChanges: l.packs.changes}
 }
 
+// synced returns the bounds of the records that are on disk.
 func (l *Log) synced() bounds {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -60,9 +60,9 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 		after := now()
 		switch {
 		case after.truncations != b.truncations:
-			buf = out[:len(buf)] // the records may have been cut off meanwhile
+			buf = out[:len(buf)] // the records may have been truncated during the read
 		case err != nil && after.start > max(offset, b.start):
-			buf = out[:len(buf)] // not lost: the record has expired since b was taken, and its segment was freed
+			buf = out[:len(buf)] // not lost: the record expired during the read, and its segment was freed
 		case err != nil && after.packChanges != b.packChanges:
 			buf = out[:len(buf)] // the record may have moved to a new pack
 		default:
@@ -75,7 +75,7 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 	}
 }
 
-// errNoBatch means that no batch in the journal has the offset.
+// errNoBatch means that no batch in the journal contains the offset.
 var errNoBatch = errors.New("no file has a batch with these offsets")
 
 var errRecycled = errors.New("the segment was freed")
@@ -83,7 +83,7 @@ var errRecycled = errors.New("the segment was freed")
 func (l *Log) read(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
 	switch {
 	case offset < b.start || offset > b.limit:
-		return buf, fmt.Errorf("%s: offset %d, the log has %d to %d: %w", l.Partition(), offset, b.start, b.limit-1, ErrOffsetOutOfRange)
+		return buf, fmt.Errorf("%s: requested offset %d, but the log has %d to %d: %w", l.Partition(), offset, b.start, b.limit-1, ErrOffsetOutOfRange)
 	case offset == b.limit:
 		return buf, nil
 	}
@@ -96,7 +96,7 @@ func (l *Log) read(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, err
 		return buf, nil
 	}
 	if errors.Is(err, errRecycled) {
-		err = l.corruptError(offset, offset, nil, 0, err) // unless the record has expired or moved: see readTo
+		err = l.corruptError(offset, offset, nil, 0, err) // unless the record has expired or moved; see readTo
 	}
 	err = joinLost(packErr, err)
 	if lost, ok := errors.AsType[*CorruptError](err); ok {
@@ -108,7 +108,8 @@ func (l *Log) read(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, err
 	return buf, err
 }
 
-// exclude shortens the range of lost records, which has offset, by records that may be readable before or behind it.
+// exclude narrows the lost range, which contains offset, so that it omits the possibly readable records r on
+// either side of offset.
 func (e *CorruptError) exclude(r offsets, offset int64) {
 	if r.next <= offset {
 		e.FirstOffset = max(e.FirstOffset, r.next)
@@ -117,7 +118,7 @@ func (e *CorruptError) exclude(r offsets, offset int64) {
 	}
 }
 
-// batchesOf iterates over whole batches, as reads return them.
+// batchesOf iterates over a sequence of whole batches, as returned by Read.
 func batchesOf(raw []byte) iter.Seq2[batch.Header, []byte] {
 	return func(yield func(batch.Header, []byte) bool) {
 		for {
@@ -130,8 +131,8 @@ func batchesOf(raw []byte) iter.Seq2[batch.Header, []byte] {
 	}
 }
 
-// sizeBelow returns the bytes of the first batches whose records are all below limit. Only a single batch
-// may exceed sizeMax.
+// sizeBelow returns the size of the longest prefix of batches whose records are all below limit. The size
+// exceeds sizeMax only if the prefix is a single batch.
 func sizeBelow(batches []byte, limit int64, sizeMax int) (size int) {
 	for h, one := range batchesOf(batches) {
 		if h.NextOffset() > limit || size > 0 && size+len(one) > sizeMax {
@@ -142,7 +143,7 @@ func sizeBelow(batches []byte, limit int64, sizeMax int) (size int) {
 	return size
 }
 
-// readJournal is like read, from the segments only.
+// readJournal is like read, but reads only from segments.
 func (l *Log) readJournal(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
 	run, err := l.locate(offset, b.limit)
 	if err != nil {
@@ -154,11 +155,11 @@ func (l *Log) readJournal(offset int64, b bounds, buf []byte, sizeMax int) ([]by
 	return l.readRun(run, offset, b, buf, sizeMax)
 }
 
-// run is a part of a log in one segment.
+// run is a sequence of a log's batches within one segment.
 type run struct {
 	seg  *segmentInfo
-	refs []segment.BatchRef // the first batch may have the wanted offset
-	end  int64              // the log continues after refs at this offset, or later
+	refs []segment.BatchRef // the first batch may contain the requested offset
+	end  int64              // after refs, the log continues at this offset or later
 }
 
 func (r run) covers(offset int64) bool { return len(r.refs) > 0 && r.refs[0].Offset <= offset }
@@ -170,8 +171,8 @@ func (r run) firstOffset(limit int64) int64 {
 	return r.refs[0].Offset
 }
 
-// locate returns the run that begins with the batch at offset. If flash has lost that batch, the run
-// begins with the log's next batch, or at limit.
+// locate returns the run that starts with the batch at offset. If the disk has lost that batch, the run
+// starts with the log's next batch, or at limit.
 func (l *Log) locate(offset, limit int64) (run, error) {
 	if r, ok := l.lane.activeRun(l.ref, offset); ok {
 		return r, nil
@@ -211,29 +212,29 @@ func (l *Log) locate(offset, limit int64) (run, error) {
 	return run{end: max(end, offset+1)}, nil
 }
 
-// errUnclean is EUCLEAN of Linux: the file system is corrupt. macOS lacks that name.
+// errUnclean is Linux's EUCLEAN, which indicates a corrupt file system. macOS does not define the name.
 const errUnclean = syscall.Errno(117)
 
-// isFlashDamage reports whether an error means that flash is damaged. Errors of
-// this process, such as too many open files, and freed segments don't count.
+// isFlashDamage reports whether err indicates damage on the disk. Errors local to this process, such as too
+// many open files, and errors due to freed segments do not count.
 func isFlashDamage(err error) bool {
 	return slices.ContainsFunc(flashDamages, func(damage error) bool { return errors.Is(err, damage) })
 }
 
-// provesDamage reports whether the disk has returned wrong bytes, or too few. Open fails after any other error, since what it
-// concludes from a missing part stays in effect when the disk works again.
+// provesDamage reports whether the disk returned wrong or too few bytes. Open fails on any other error,
+// because whatever it concluded from the missing data would remain in effect after the disk recovered.
 func provesDamage(err error) bool { return isFlashDamage(err) && !isDeviceError(err) }
 
 var flashDamages = []error{packed.ErrDamaged, segment.ErrChecksum, segment.ErrNotWritten, io.EOF, syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ}
 
-// One read from the device has at most readSpanMax bytes. At most slackMax of these, or half, belong to other
-// partitions.
+// A single device read covers at most readSpanMax bytes. No more than half of them, plus slackMax, may belong
+// to other partitions.
 const (
 	readSpanMax = 1 << 20
 	slackMax    = 16 << 10
 )
 
-// readRun reads the batches of a run. It reads neighbouring batches with one read.
+// readRun reads the batches of a run, coalescing neighboring batches into a single read.
 func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
 	start, behind := len(buf), int64(-1)
 	err := l.store.files.with(slotFile(r.seg.slot), func(f vfs.File) error {
@@ -266,10 +267,9 @@ func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([
 	return buf, err
 }
 
-// readSpan reads n batches of a run with one read, and appends them to buf without the
-// bytes between them. behind is the end of the last batch that was read. If the next batch
-// begins later, readSpan stops there, and the next read returns the error. more is false if
-// it stopped at such a gap, or at the limit.
+// readSpan reads n batches of a run with a single read and appends them to buf, omitting the bytes between
+// them. *prevEnd is the end offset of the last batch read. If the next batch starts later than that, readSpan
+// stops, and the next read returns the error. more is false if it stopped at such a gap or at the limit.
 func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, behind *int64, buf []byte) (out []byte, more bool, err error) {
 	first, last := r.refs[i], r.refs[i+n-1]
 	start, size := len(buf), int(last.Pos+last.Len-first.Pos)
@@ -301,8 +301,8 @@ func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, behi
 	return buf[:end], true, nil
 }
 
-// span returns the number of batches, from i on, for one read: those that are close together, with at
-// most size bytes.
+// span returns how many batches, starting at index i, to fetch in one read. They must be close together and
+// total at most size bytes.
 func (r run) span(i, size int) int {
 	n, used, slack := 0, 0, 0
 	for k := i; k < len(r.refs); k++ {
@@ -318,7 +318,7 @@ func (r run) span(i, size int) int {
 	return n
 }
 
-// lastOffset returns the last offset that batch i can have held.
+// lastOffset returns the highest offset that batch i could contain.
 func (r run) lastOffset(i int) int64 {
 	if i+1 < len(r.refs) {
 		return r.refs[i+1].Offset - 1
@@ -326,8 +326,8 @@ func (r run) lastOffset(i int) int64 {
 	return r.end - 1
 }
 
-// checkFrame checks that a frame has the batch to which ref points. It returns the batch, and the
-// offset after it.
+// checkFrame verifies that a frame holds the batch that ref points to. It returns the batch and the offset
+// after it.
 func (l *Log) checkFrame(b []byte, identity segment.Identity, ref segment.BatchRef) ([]byte, int64, error) {
 	f, _, err := segment.ParseFrame(b, identity, int64(ref.Pos))
 	if err != nil {

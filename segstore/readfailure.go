@@ -13,17 +13,18 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// maxReadFailures limits the unreadable ranges that a store remembers. A disk that is gone has one for each read.
+// maxReadFailures limits how many unreadable ranges a store remembers. If the disk has disappeared, every
+// read adds one.
 const maxReadFailures = 256
 
-// UnreadableError means that the disk has failed to read some records. That never proves a loss, however long it lasts: a
-// loose SD card or a USB disk that resets comes back. The caller should try again. The store lists the range in
-// [Store.Unreadable] until it can be read, was patched, or has expired.
+// UnreadableError means that the disk failed to read some records. This never proves that they are lost, no
+// matter how long it lasts, since a loose SD card or a resetting USB disk can come back. The caller should
+// retry. [Store.Unreadable] lists the range until it is read successfully, is patched or expires.
 type UnreadableError struct {
 	Partition   metadata.PartitionID
 	FirstOffset int64
 	LastOffset  int64
-	Lasted      time.Duration // since when the log has had unreadable records
+	Lasted      time.Duration // how long the log has had unreadable records
 	Cause       error         // wraps a syscall.Errno
 }
 
@@ -33,13 +34,13 @@ func (e *UnreadableError) Error() string {
 
 func (e *UnreadableError) Unwrap() error { return e.Cause }
 
-// isDeviceError reports whether the disk has failed to read something, rather than returned wrong bytes.
+// isDeviceError reports whether the disk failed to read something, as opposed to returning wrong bytes.
 func isDeviceError(err error) bool {
 	_, ok := errors.AsType[syscall.Errno](err)
 	return ok
 }
 
-// failedRange returns the records that a read has failed for, whether they are lost or unreadable.
+// failedRange returns the range of records that a read failed for, whether they are lost or just unreadable.
 func failedRange(err error) (r offsets, ok bool) {
 	if c, ok := errors.AsType[*CorruptError](err); ok {
 		return offsets{c.FirstOffset, c.LastOffset + 1}, true
@@ -50,12 +51,12 @@ func failedRange(err error) (r offsets, ok bool) {
 	return offsets{}, false
 }
 
-// readFailures has the ranges whose last read has failed with an error of the disk.
+// readFailures tracks the ranges whose last read failed with a device error.
 type readFailures struct {
 	watchers retry.Watchers
 
 	mu     sync.Mutex
-	failed []readFailure // the one that was read longest ago first
+	failed []readFailure // least recently read first
 }
 
 type readFailure struct {
@@ -65,12 +66,12 @@ type readFailure struct {
 	cause error
 }
 
-// note records the result of a read at offset, and returns the error for its caller: an UnreadableError in place of a
-// CorruptError that the disk has caused.
+// note records the result of a read at offset and returns the error to pass to the reader. A CorruptError
+// caused by a device error is turned into an UnreadableError.
 func (f *readFailures) note(g *Log, offset int64, err error) error {
 	c, isCorrupt := errors.AsType[*CorruptError](err)
 	if !isCorrupt || !isDeviceError(c) {
-		if !isDeviceError(err) { // otherwise this process has failed, which says nothing about the disk
+		if !isDeviceError(err) { // otherwise the failure is local to this process and says nothing about the disk
 			f.forget(g, offsets{offset, offset + 1})
 		}
 		return err
@@ -102,7 +103,7 @@ func (f *readFailures) forget(g *Log, r offsets) {
 	f.remove(g, r)
 }
 
-// remove is like forget, and reports whether there were any. mu is held.
+// remove is like forget, but reports whether there were any. f.mu must be held.
 func (f *readFailures) remove(g *Log, r offsets) bool {
 	before := len(f.failed)
 	f.failed = slices.DeleteFunc(f.failed, func(x readFailure) bool { return x.log == g && x.first < r.next && r.first < x.next })
@@ -115,8 +116,9 @@ func (f *readFailures) all() []readFailure {
 	return slices.Clone(f.failed)
 }
 
-// recheckUnreadable reads the unreadable ranges again, since their readers may have given up. It stops at the first that
-// still fails: each read of a bad sector can take seconds. The next call begins with another one.
+// recheckUnreadable rereads the unreadable ranges, since their readers may have stopped trying. It stops at
+// the first one that still fails, because each read of a bad sector can take seconds. The next call starts
+// with a different range.
 func (s *Store) recheckUnreadable() {
 	for _, x := range s.readFailures.all() {
 		at := max(x.first, x.log.StartOffset())
@@ -131,8 +133,8 @@ func (s *Store) recheckUnreadable() {
 	}
 }
 
-// Unreadable returns the ranges that the disk has failed to read, and has not read since, by partition and offset. While
-// [Store.Run] runs, it tries them again every few seconds.
+// Unreadable returns the ranges whose last read failed with a device error, sorted by partition and offset.
+// [Store.Run] retries them every few seconds.
 func (s *Store) Unreadable() (all []*UnreadableError) {
 	now := s.cfg.Clock.Mono()
 	for _, x := range s.readFailures.all() {
@@ -144,8 +146,8 @@ func (s *Store) Unreadable() (all []*UnreadableError) {
 	return all
 }
 
-// WatchUnreadable returns a channel that gets a value when Unreadable has a new range, and every few seconds while it has
-// any. cancel ends the watch.
+// WatchUnreadable returns a channel that receives a value when a range is added to Unreadable, and every few
+// seconds while there are any. Call cancel to stop watching.
 func (s *Store) WatchUnreadable() (changed <-chan struct{}, cancel func()) {
 	return s.readFailures.watchers.Watch()
 }

@@ -13,8 +13,9 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// However long the disk fails to read segments or packed files, no reader is told of a loss: not even repacking, retention and
-// the search for losses. The store lists the records as unreadable until the disk works again, also if nobody reads them.
+// No matter how long the disk fails to read segments or packed files, no reader sees a loss, including
+// repacking, retention and the search for losses. The store lists the records as unreadable until the disk
+// recovers, even if nobody reads them.
 func TestReadErrorsLoseNothing(t *testing.T) {
 	for _, errno := range []syscall.Errno{syscall.EIO, syscall.EBADMSG, syscall.ENODEV} {
 		b := newBacklog(t, 64, nil)
@@ -44,7 +45,8 @@ func TestReadErrorsLoseNothing(t *testing.T) {
 	}
 }
 
-// Open either fails or finds everything, whichever files can't be read, after a stop or a power cut.
+// Whichever files are unreadable, Open either fails or finds everything, after both a clean shutdown and a
+// power cut.
 func TestReadErrorsAtOpenLoseNothing(t *testing.T) {
 	b := newBacklog(t, 64, nil)
 	b.trickle(200)
@@ -63,7 +65,7 @@ func TestReadErrorsAtOpenLoseNothing(t *testing.T) {
 						return
 					}
 					if damage, unclean := s.Damage(), s.Unclean(); len(damage)+len(unclean) > 0 {
-						t.Errorf("%d failed reads of %s: Open reports the damage %q, and %v as unclean", failures, path, damage, unclean)
+						t.Errorf("%d failed reads of %s: Open reports damage %q, and %v as unclean", failures, path, damage, unclean)
 					}
 					await.NoError(t, s.Close())
 				})
@@ -73,7 +75,8 @@ func TestReadErrorsAtOpenLoseNothing(t *testing.T) {
 	}
 }
 
-// A last commit that can't be read after a crash is reported: it may have been acknowledged. An intact journal is not.
+// An unreadable last commit after a crash is reported as an incident, since it may have been acknowledged. An
+// intact journal is not.
 func TestTornCommitIsAnIncident(t *testing.T) {
 	for _, isTorn := range []bool{false, true} {
 		b := newBacklog(t, 64, nil)
@@ -89,7 +92,7 @@ func TestTornCommitIsAnIncident(t *testing.T) {
 			cfg.Logger = incidents.Watch(slog.New(slog.DiscardHandler))
 			await.NoError(t, openStore(t, cfg).Close())
 			if got := incidents.All(); slices.ContainsFunc(got, func(i incident.Incident) bool { return i.Kind == incident.TornCommit }) != isTorn {
-				t.Errorf("torn: %t; got the incidents %v", isTorn, got)
+				t.Errorf("torn: %t; got incidents %v", isTorn, got)
 			}
 		})
 	}

@@ -12,9 +12,9 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// replayLast replays the lane's newest segment with a whole commit, or returns nil if there is
-// none. If its snapshot is only a part, the segments with the other parts are replayed before it.
-// Newer segments have no confirmed commit: their slots become spare.
+// replayLast replays the lane's newest segment that has a complete commit, or returns nil if there is none.
+// If that segment's snapshot is partial, the segments with the other parts are replayed first. Any newer
+// segments have no acknowledged commits, so their slots become spare.
 func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 	l.seq = 1
 	from, last := 0, -1
@@ -60,8 +60,8 @@ func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 
 var errSeen = errors.New("seen")
 
-// peek reads the first whole commit of a segment, and returns the range of keys in its snapshot.
-// used reports whether there is such a commit.
+// peek reads the first complete commit of a segment and returns the key range of its snapshot. used reports
+// whether there is such a commit.
 func (l *lane) peek(f slotInfo) (p *part, used bool, err error) {
 	_, _, err = l.store.scan(f.slot, 0, func(c segment.Commit) error {
 		used = true
@@ -78,9 +78,10 @@ func (l *lane) peek(f slotInfo) (p *part, used bool, err error) {
 	return p, used, err
 }
 
-// seqEnd returns the sequence number behind the commits of a segment, or 0 if that is not known. Without a footer it is
-// the first number of the next segment that has a commit. A segment without one proves nothing: a power cut tore its first
-// commit, and the lane may have continued in the segment before it.
+// seqEnd returns the sequence number following a segment's last commit, or 0 if it is unknown. Without a
+// footer, this is the first sequence number of the next segment that has a commit. A segment with no commit
+// proves nothing: its first commit was torn by a power failure, and the lane may have continued in the
+// previous segment.
 func (l *lane) seqEnd(f slotInfo, later []slotInfo) (uint64, error) {
 	if f.sealed {
 		return f.last + 1, nil
@@ -96,8 +97,8 @@ func (l *lane) seqEnd(f slotInfo, later []slotInfo) (uint64, error) {
 	return 0, nil
 }
 
-// replay applies the frames of one segment. If it is sealed, the ends of logs come from its footer:
-// flash may have lost the last commits.
+// replay applies the frames of one segment. If the segment is sealed, the logs' end offsets are taken from
+// its footer, because the disk may have lost the last commits.
 func (l *lane) replay(segs []slotInfo, i int) (*replay, error) {
 	l.store.opened.Scanned++
 	f := segs[i]
@@ -109,11 +110,11 @@ func (l *lane) replay(segs []slotInfo, i int) (*replay, error) {
 	l.header, r.end, err = l.store.scan(f.slot, seqEnd, r.commit, func(d *segment.Damage) { l.store.reportDamage(l, d) })
 	l.header.Lane = f.lane
 	if f.sealed && provesDamage(err) {
-		err = nil // the loss is reported next
+		err = nil // the loss is reported below
 	}
 	if f.sealed && r.lastSeq != f.last {
 		l.store.reportDamage(l, &segment.Damage{SegmentID: f.id, From: r.end, To: f.size,
-			FirstSeq: max(r.lastSeq+1, f.first), LastSeq: f.last, Cause: errors.New("commits that its footer counts can't be read")})
+			FirstSeq: max(r.lastSeq+1, f.first), LastSeq: f.last, Cause: errors.New("commits listed in its footer can't be read")})
 	}
 	for _, h := range f.logs {
 		if g := l.store.refs[h.ref]; g != nil && h.bytes > 0 {
@@ -123,16 +124,16 @@ func (l *lane) replay(segs []slotInfo, i int) (*replay, error) {
 	return r, err
 }
 
-// expiredSegments returns a function that reports whether a segment has expired, according to the
-// newest snapshot of each lane. Segments begun after these are live. expiredSegments also reports live
-// segments that can't be read.
+// expiredSegments returns a function that reports whether a segment has expired according to the newest
+// snapshot of each lane. Segments started after those snapshots are live. It also reports damage for live
+// segments that cannot be read.
 func (s *Store) expiredSegments(last []*replay, bySlot map[uint32]slotInfo) func(id uint64) bool {
 	gone := func(id uint64) bool {
 		return slices.ContainsFunc(last, func(r *replay) bool {
 			return r != nil && id <= r.snapshot.Last && !r.live[id]
 		})
 	}
-	seen := map[uint64]bool{} // in any file: it may have been renamed
+	seen := map[uint64]bool{} // found in any file, since files may have been renamed
 	for _, f := range bySlot {
 		seen[f.id] = true
 	}
@@ -148,7 +149,7 @@ func (s *Store) expiredSegments(last []*replay, bySlot map[uint32]slotInfo) func
 			seen[seg.ID] = true
 			cause := now.damaged
 			if cause == nil {
-				cause = errors.New("the file is empty or gone")
+				cause = errors.New("the file is empty or missing")
 			}
 			s.reportDamage(r.lane, &segment.Damage{SegmentID: seg.ID, To: s.cfg.SegmentBytes, Cause: cause})
 		}
@@ -156,7 +157,7 @@ func (s *Store) expiredSegments(last []*replay, bySlot map[uint32]slotInfo) func
 	return gone
 }
 
-// adopt adds the lane's live segments to the store, and opens the last one for writing.
+// adopt adds the lane's live segments to the store and opens the last one for writing.
 func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) error {
 	older := segs[:last.at]
 	for i, f := range older {
@@ -168,7 +169,7 @@ func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) e
 			return err
 		}
 	}
-	// Batches of the last segment come after the older ones in every log.
+	// In every log, the last segment's batches must be applied after those of older segments.
 	seg := l.info(last.slot)
 	l.store.addSegment(seg)
 	if last.slot.sealed {
@@ -186,25 +187,26 @@ func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) e
 		return err
 	}
 	l.reportTornCommit()
-	// Commits that the scan accepted may be in memory only: kill -9 between a
-	// write and its sync leaves them so. They must be on flash before they are read.
+	// Commits accepted by the scan may exist only in the page cache, if the process was killed between a
+	// write and its sync. They must be on disk before anyone reads them.
 	return l.file.Sync()
 }
 
-// reportTornCommit logs a commit behind the end of the active segment whose header is intact. A power cut during its write leaves
-// it so, unacknowledged. But so does a disk that damages it after the flush, and nothing tells the two apart.
+// reportTornCommit logs a warning if the active segment ends with an unreadable commit whose header is
+// intact. A power failure during the write leaves an unacknowledged commit in this state, but so does a disk
+// that damages it after the flush, and the two cases are indistinguishable.
 func (l *lane) reportTornCommit() {
 	b := make([]byte, segment.CommitHeaderLen)
 	if _, err := l.file.ReadAt(b, l.pos); err != nil {
-		return // the scan has read it a moment ago, or the segment is full
+		return // the scan read it a moment ago, or the segment is full
 	}
 	if h, err := segment.ParseCommitHeader(b, segment.IdentityOf(l.store.id, l.active.id)); err == nil && h.Seq == l.seq {
 		l.store.log.Warn("the journal ends with a commit that can't be read", incident.TornCommit.Attr(), "lane", l.name(), "bytes", h.Length)
 	}
 }
 
-// adoptOlder adds a sealed segment to the store. If a power cut lost its footer, a scan
-// up to the first commit of the next segment replaces it.
+// adoptOlder adds a sealed segment to the store. If its footer was lost in a power failure, the footer is
+// rebuilt by scanning up to the next segment's first commit.
 func (l *lane) adoptOlder(f slotInfo, later []slotInfo) error {
 	seg := l.info(f)
 	if !f.sealed {
@@ -224,7 +226,7 @@ func (l *lane) adoptOlder(f slotInfo, later []slotInfo) error {
 	return nil
 }
 
-// rebuildFooter scans a segment and writes the footer that is missing.
+// rebuildFooter scans a segment and writes its missing footer.
 func (l *lane) rebuildFooter(f slotInfo, seg *segmentInfo, nextFirst uint64) (segment.Index, error) {
 	l.store.opened.Scanned++
 	x, t, err := l.store.scanIndex(f.slot, f.lane, nextFirst, func(d *segment.Damage) { l.store.reportDamage(l, d) })
@@ -233,7 +235,7 @@ func (l *lane) rebuildFooter(f slotInfo, seg *segmentInfo, nextFirst uint64) (se
 	}
 	if t.LastSeq+1 < nextFirst {
 		l.store.reportDamage(l, &segment.Damage{SegmentID: f.id, From: int64(t.Used), To: f.size, FirstSeq: t.LastSeq + 1, LastSeq: nextFirst - 1,
-			Cause: errors.New("commits that the next segment counts can't be read")})
+			Cause: errors.New("commits preceding the next segment can't be read")})
 	}
 	seg.lastSeq, seg.age = t.LastSeq, t.AgeMillis
 	file, err := l.store.fs.Open(l.store.pool.path(f.slot))
@@ -247,7 +249,7 @@ func (l *lane) rebuildFooter(f slotInfo, seg *segmentInfo, nextFirst uint64) (se
 	return x, nil
 }
 
-// apply adds a segment to its logs. It is called for the oldest segment first.
+// apply adds a segment to the logs that have records in it. Segments must be applied oldest first.
 func (l *lane) apply(id uint64, holds []logRange) {
 	for _, h := range holds {
 		g := l.store.refs[h.ref]
@@ -275,8 +277,7 @@ func (l *lane) info(f slotInfo) *segmentInfo {
 	return seg
 }
 
-// scan reads the commits of the segment in a slot, as segment.Scan does. It returns the
-// header, too.
+// scan is like segment.Scan for the segment in a slot, but also returns the header.
 func (s *Store) scan(slot uint32, seqEnd uint64, fn func(segment.Commit) error, damaged func(*segment.Damage)) (h segment.Header, end int64, err error) {
 	err = readSlot(s.fs, s.pool.path(slot), func(file vfs.File, size int64) (err error) {
 		if h, _, err = s.header(file, size); err != nil {
@@ -288,11 +289,11 @@ func (s *Store) scan(slot uint32, seqEnd uint64, fn func(segment.Commit) error, 
 	return h, end, err
 }
 
-// header reads the header of a segment. If flash lost that page, the numbers come from
-// the headers of commits. Then found is true, and the lane is unknown.
+// header reads a segment's header. If the disk has lost that page, the header is reconstructed from commit
+// headers. In that case found is true and the lane is unknown.
 func (s *Store) header(f vfs.File, size int64) (h segment.Header, found bool, err error) {
 	h, err = readHeader(f)
-	h.SizeBytes = uint32(min(int64(h.SizeBytes), size)) // the file may have been cut short
+	h.SizeBytes = uint32(min(int64(h.SizeBytes), size)) // the file may have been truncated
 	if errors.Is(err, segment.ErrChecksum) || errors.Is(err, segment.ErrNotWritten) {
 		if made, ok := segment.FindHeader(f, s.id, size); ok {
 			return made, true, nil
@@ -301,7 +302,8 @@ func (s *Store) header(f vfs.File, size int64) (h segment.Header, found bool, er
 	return h, false, err
 }
 
-// findLane finds the lane of a segment whose header is lost. Its frames show the lane: a snapshot has it, and all batches of a partition are in one lane.
+// findLane determines the lane of a segment that has lost its header by looking at its frames. A snapshot
+// records the lane, and all batches of a partition are in the same lane.
 func (s *Store) findLane(f *slotInfo, partitions map[uint32]uint8) error {
 	errFound := errors.New("found")
 	_, _, err := s.scan(f.slot, 0, func(c segment.Commit) error {
@@ -325,7 +327,7 @@ func (s *Store) findLane(f *slotInfo, partitions map[uint32]uint8) error {
 	if errors.Is(err, errFound) {
 		return nil
 	}
-	return errors.Join(err, errors.New("its header is lost, and none of its frames shows the lane"))
+	return errors.Join(err, errors.New("its header is lost, and none of its frames identifies the lane"))
 }
 
 func readHeader(f vfs.File) (segment.Header, error) {
@@ -336,7 +338,7 @@ func readHeader(f vfs.File) (segment.Header, error) {
 	return segment.ParseHeader(page)
 }
 
-// setLogBounds sets the bounds of every log when all lanes were read.
+// setLogBounds sets the bounds of every log after all lanes have been read.
 func (s *Store) setLogBounds() {
 	for _, g := range s.refs {
 		if g.removed.Load() { // its records are gone
@@ -365,9 +367,9 @@ func (s *Store) setLogBounds() {
 	}
 }
 
-// firstHeld returns the log's first offset in any segment or pack. Records below it have expired,
-// or flash has lost them. lost reports whether flash may have lost them: a segment of that
-// age is damaged.
+// firstHeld returns the log's first offset that is present in any segment or pack. Records below it have
+// either expired or been lost by the disk. lost reports whether the latter is possible, that is, whether a
+// segment that old is damaged.
 func (l *Log) firstHeld(damaged map[uint64]bool) (first int64, lost bool) {
 	first, segment := l.end, uint64(math.MaxUint64)
 	if len(l.extents) > 0 {
@@ -406,7 +408,7 @@ func (s *Store) scanIndex(slot uint32, lane uint8, seqEnd uint64, damaged func(*
 	return x, t, nil
 }
 
-// loadIndex reads the footer of a sealed segment, or else the segment.
+// loadIndex reads the index of a sealed segment from its footer, falling back to a scan of the segment.
 func (s *Store) loadIndex(seg *segmentInfo) (segment.Index, error) {
 	var x segment.Index
 	err := s.files.with(slotFile(seg.slot), func(f vfs.File) error {
@@ -427,15 +429,15 @@ func (s *Store) loadIndex(seg *segmentInfo) (segment.Index, error) {
 	return x, err
 }
 
-// reportDamage logs that flash lost confirmed commits, and keeps the place in State. Every
-// partition of the lane may have had records there.
+// reportDamage logs that the disk lost acknowledged commits and records the location in State. Any partition
+// in the lane may have had records there.
 func (s *Store) reportDamage(l *lane, d *segment.Damage) {
 	s.stats.damaged.Add(1)
-	s.log.Error("flash lost confirmed commits", incident.DiskDamage.Attr(), "lane", l.name(), "error", d)
+	s.log.Error("the disk lost acknowledged commits", incident.DiskDamage.Attr(), "lane", l.name(), "error", d)
 	note := func() {
 		key := damageKey(l, d.SegmentID) + fmt.Sprintf("%010d", d.From)
 		if s.state.Get(key) != nil {
-			return // an earlier start has reported it
+			return // already reported by an earlier Open
 		}
 		l.setUnclean()
 		if text := d.Error(); len(s.state.Keys(damageKeys)) < damageMax {
@@ -449,15 +451,15 @@ func (s *Store) reportDamage(l *lane, d *segment.Damage) {
 	}
 }
 
-// damageKey is the prefix of the keys of all damage in a segment.
+// damageKey returns the key prefix for all damage entries of a segment.
 func damageKey(l *lane, segment uint64) string {
 	return fmt.Sprintf("%s%s/%020d/", damageKeys, l.name(), segment)
 }
 
-// damageMax limits the stored places. A card with more of them needs to be replaced.
+// damageMax limits the number of stored damage locations. A disk with more than this needs to be replaced.
 const damageMax = 1000
 
-// Damage returns all places where flash has lost confirmed commits.
+// Damage describes every place where the disk has lost acknowledged commits.
 func (s *Store) Damage() (out []string) {
 	for _, key := range s.state.Keys(damageKeys) {
 		out = append(out, string(s.state.Get(key)))

@@ -15,58 +15,60 @@ import (
 	"cistern/segstore/segment"
 )
 
-// Repacking copies the records of sparse segments to packs. Retention then frees these segments without moving the start
-// of their logs. A pass has these steps:
+// Repacking copies the records in sparse segments to packs. Retention can then free those segments without
+// advancing the start offsets of their logs. A pass consists of these steps:
 //
-//  1. planSegment decides which logs of a sealed segment are worth copying.
-//  2. nextPass collects consecutive segments, until their records fill files of a useful size.
-//  3. runPass writes the records of each log to packs, together with those of the small packs before them.
-//  4. markPacked notes which records of a segment have a reliable copy.
+//  1. planSegment decides which logs in a sealed segment are worth copying.
+//  2. nextPass collects consecutive segments until their records would fill reasonably large files.
+//  3. runPass writes each log's records to packs, merging in the small packs that precede them.
+//  4. markPacked records which of a segment's records now have a reliable copy.
 //
-// None of this is stored. After a crash the next pass finds the packs that exist, and verifies them.
+// None of this state is persisted. After a crash, the next pass finds the existing packs and verifies them.
 
-// Shares of a segment that its records may take once they are packed.
+// Records are repacked if their packed size is at most this fraction of their segment.
 const (
-	cheapShare  = 0.05  // repacking is so cheap that drained records are kept too, for their retention time
+	cheapShare  = 0.05  // cheap enough to also keep drained records for their retention time
 	sparseShare = 0.5   // for the backlog
-	urgentShare = 0.875 // for a backlog that may not be dropped, if the disk is full otherwise
+	urgentShare = 0.875 // for a backlog that may not be dropped, if the disk would otherwise be full
 )
 
 const (
-	repackInterval = 30 * time.Second      // of the search for work, besides the one after each sealed segment
-	repackPause    = 20 * time.Millisecond // after each block: the background repacks at most about 12,000 readings a second
-	repackDelay    = 10 * time.Minute      // a segment waits this long for others, so that a short outage writes nothing twice
-	replanDelay    = time.Hour             // before a segment is looked at again that was dense
+	repackInterval = 30 * time.Second      // how often to look for work, in addition to whenever a segment is sealed
+	repackPause    = 20 * time.Millisecond // after each block; limits background repacking to about 12,000 readings per second
+	repackDelay    = 10 * time.Minute      // how long a segment waits for others, so that a short outage causes no rewriting
+	replanDelay    = time.Hour             // before a dense segment is reconsidered
 	repackRetry    = time.Minute           // after a failed write, unless the disk is full
 
-	// settleTime is how long the old copies of repacked records are kept while there is room. A disk that lies about
-	// flushes loses its last seconds in a power cut, and a new pack may hold hours of records.
+	// settleTime is how long the old copies of repacked records are kept, space permitting. A disk that does
+	// not honor fsync loses its last seconds of writes in a power failure, and a new pack may hold hours of
+	// records.
 	settleTime = time.Minute
 
-	// A pass writes a file for each log, and each file costs the file system a few transactions. So a pass has at least one
-	// segment for every filesPerSegment logs, which keeps that cost near 2 % of the journal's writes.
+	// A pass writes one file per log, and each file costs a few file system transactions. A pass therefore
+	// covers at least one segment for every filesPerSegment logs, which keeps that cost near 2% of the
+	// journal's writes.
 	filesPerSegment = 2.5
 	maxPassSegments = 256
 
-	sampleBytes = 16 << 10 // of batches that are compressed to estimate the size of others
+	sampleBytes = 16 << 10 // how much to compress in order to estimate the packed size of the rest
 )
 
-// repacker is the state of repacking. Only one pack is written at a time.
+// repacker holds the state of repacking. Only one pack is written at a time.
 type repacker struct {
-	lock     chan struct{} // has a value while it is held. Taken after a lane's work, and before reclaimMu
-	waiting  atomic.Int32  // lanes and patches that wait for the lock: its holder then makes no pauses
-	due      chan struct{} // wakes the background
-	progress atomic.Uint64 // counts the events after which more may be freed or repacked: a reliable pack, an unreadable segment
+	lock     chan struct{} // semaphore; acquired after a lane's writeMu and before reclaimMu
+	waiting  atomic.Int32  // number of lanes and patches waiting for lock; the holder does not pause while there are any
+	due      chan struct{} // wakes the background goroutine
+	progress atomic.Uint64 // counts events that may allow more freeing or repacking: a reliable pack, an unreadable segment
 	failure  atomic.Pointer[string]
 
-	// The lock guards these.
+	// The following fields are guarded by lock.
 	nextNumber    uint32
 	retryAt       time.Duration // Clock.Mono
-	urgentRetryAt time.Duration // the same for a full disk, which rejects records until then
-	// deletedInVain means that the file system was still full after a slot was deleted: root has filled it beyond what
-	// this user can get back. More attempts would only shrink the journal.
+	urgentRetryAt time.Duration // like retryAt, but for a full disk, which rejects records until then
+	// deletedInVain is set if the file system was still full after a slot was deleted, which means that root
+	// has filled it beyond what this user can reclaim. Further attempts would only shrink the journal.
 	deletedInVain bool
-	work          int // bytes since the last pause
+	work          int // bytes processed since the last pause
 }
 
 func (r *repacker) acquire() {
@@ -81,14 +83,15 @@ func (r *repacker) postpone(now, delay time.Duration) {
 	r.retryAt, r.urgentRetryAt = now+delay, now+retentionInterval
 }
 
-// repackState is what the repacker knows about a sealed segment. Its lock guards it.
+// repackState is the repacker's state for one sealed segment. It is guarded by the repacker's lock.
 type repackState struct {
 	ratios    []logRatio
-	skipUntil time.Duration // Clock.Mono: the background leaves the segment alone
-	readRetry time.Duration // not 0: the last pass could not read it, and urgent passes respect skipUntil too
+	skipUntil time.Duration // Clock.Mono time until which background passes skip the segment
+	readRetry time.Duration // nonzero if the last pass could not read it; urgent passes then honor skipUntil too
 }
 
-// postponeUnreadable leaves a segment alone for longer and longer: the disk may come back, or a patch may arrive.
+// postponeUnreadable skips a segment with exponential backoff, since the disk may recover or a patch may
+// arrive.
 func (r *repackState) postponeUnreadable(now time.Duration) {
 	r.readRetry = min(max(2*r.readRetry, retentionInterval), replanDelay)
 	r.skipUntil = now + r.readRetry
@@ -100,7 +103,7 @@ type logRatio struct {
 	ratio float32
 }
 
-// segmentPart is the live records of one log in one segment.
+// segmentPart describes the live records of one log in one segment.
 type segmentPart struct {
 	log *Log
 	offsets
@@ -108,14 +111,14 @@ type segmentPart struct {
 	packedBytes int64 // see estimate
 }
 
-// segmentPlan has the parts of a segment that are to be repacked, and about how many bytes they will take.
+// segmentPlan lists the parts of a segment to repack and their estimated packed size.
 type segmentPlan struct {
 	seg   *segmentInfo
 	parts []segmentPart
 	bytes int64
 }
 
-// repackInBackground repacks until ctx ends.
+// repackInBackground repacks until ctx is canceled.
 func (s *Store) repackInBackground(ctx context.Context) {
 	tick := retry.NewTicker(repackInterval)
 	defer tick.Stop()
@@ -133,7 +136,7 @@ func (s *Store) repackInBackground(ctx context.Context) {
 	}
 }
 
-// repack does one pass or merge that is due, and reports whether more may be due.
+// repack runs one pass or merge that is due, and reports whether more may be due.
 func (s *Store) repack(ctx context.Context) bool {
 	if s.hasOverlaps() && s.SaveFacts() == nil && s.mergeOverlaps(ctx) {
 		return true
@@ -143,18 +146,19 @@ func (s *Store) repack(ctx context.Context) bool {
 	return s.repackOnce(ctx, false)
 }
 
-// repackForRoom is called when no slot is free. It reports whether more segments may be freed now.
+// repackForRoom runs an urgent pass when no slot is free. It reports whether more segments can now be freed.
 func (s *Store) repackForRoom() bool {
 	before := s.repacker.progress.Load()
 	s.repacker.acquire()
 	defer s.repacker.release()
-	if s.repacker.progress.Load() == before { // otherwise the background has made progress while this call waited
+	if s.repacker.progress.Load() == before { // otherwise a background pass made progress while we waited
 		s.repackOnce(context.Background(), true)
 	}
 	return s.repacker.progress.Load() != before
 }
 
-// repackOnce does the first pass that is due, and reports whether it made progress. The repacker's lock is held.
+// repackOnce runs the first pass that is due and reports whether it made progress. The repacker's lock must
+// be held.
 func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
 	retryAt := s.repacker.retryAt
 	if isUrgent {
@@ -182,13 +186,14 @@ func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
 	return false
 }
 
-// noteRepackResult keeps the error of a pass for Stats, and delays the next attempt. The repacker's lock is held.
+// noteRepackResult saves the error from a pass for Stats and delays the next attempt. The repacker's lock
+// must be held.
 func (s *Store) noteRepackResult(ctx context.Context, err error) {
 	switch {
 	case err == nil:
 		s.repacker.failure.Store(nil)
 	case ctx.Err() != nil, errors.Is(err, ErrClosed):
-	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the room; a full store reports itself
+	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the space; a full store is reported elsewhere
 		s.repacker.postpone(s.cfg.Clock.Mono(), retentionInterval)
 	default:
 		if _, isOfOneSegment := errors.AsType[*sourceError](err); !isOfOneSegment {
@@ -201,13 +206,14 @@ func (s *Store) noteRepackResult(ctx context.Context, err error) {
 	}
 }
 
-// nextPass returns the oldest consecutive segments of a lane, from an ID on, that are due to be repacked.
+// nextPass returns the oldest run of consecutive segments in a lane that is due for repacking, starting at
+// segment ID from.
 func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent bool) []segmentPlan {
 	var pass []segmentPlan
 	logs, bytes := map[*Log]bool{}, int64(0)
 	room, _ := s.pool.packRoom()
 	fillsFiles := func() bool { return float64(len(logs)) <= filesPerSegment*float64(len(pass)) }
-	// isDue reports whether a pass that can't get more segments now should run.
+	// isDue reports whether a pass that cannot currently grow any further should run.
 	isDue := func() bool {
 		gainsSpace := float64(bytes) <= urgentShare*float64(len(pass))*float64(s.cfg.SegmentBytes)
 		if len(pass) == 0 || !gainsSpace {
@@ -215,7 +221,8 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 		}
 		oldest := pass[0].seg
 		hasWaited := s.since(oldest.age) >= repackDelay || oldest.age <= s.ageBase
-		// More segments would take the room that it needs, for its own records and for the small packs that it merges.
+		// Further segments would use up the space that the pass needs for its own records and the small packs
+		// it merges.
 		isLastChance := len(pass) >= s.pool.journalSlots()/2 && room < 2*bytes+2*s.cfg.SegmentBytes
 		isOverdue := hasWaited && fillsFiles()
 		return isUrgent || isLastChance || isOverdue
@@ -225,7 +232,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 		more := plan.bytes
 		for _, part := range plan.parts {
 			if !logs[part.log] {
-				more += segment.PageSize // its file ends with a part of a page
+				more += segment.PageSize // its file ends with a partial page
 			}
 		}
 		if !ok || bytes+more > room {
@@ -250,8 +257,8 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 	return pass
 }
 
-// mayRepack reports whether a segment is old enough. The newest sealed one stays while there is room: Open needs its
-// snapshot if the active segment is damaged.
+// mayRepack reports whether a segment is old enough to be repacked. The newest sealed segment is kept, space
+// permitting, because Open needs its snapshot if the active segment is damaged.
 func (s *Store) mayRepack(seg *segmentInfo, isUrgent bool) bool {
 	if seg == nil || !seg.sealed.Load() || seg.id >= s.lanes[seg.lane].needed.Load() {
 		return false
@@ -260,7 +267,8 @@ func (s *Store) mayRepack(seg *segmentInfo, isUrgent bool) bool {
 	return isUrgent || after != nil && after.sealed.Load()
 }
 
-// planSegment returns what to repack of a segment. ok is false if it is not worth it, or was done before.
+// planSegment decides which parts of a segment to repack. ok is false if repacking is not worthwhile or has
+// already been done.
 func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool) (plan segmentPlan, ok bool) {
 	state, now := &seg.repack, s.cfg.Clock.Mono()
 	if now < state.skipUntil && (!isUrgent || state.readRetry > 0) {
@@ -268,7 +276,8 @@ func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool
 	}
 	parts := s.unpackedParts(ctx, seg, isUrgent)
 	state.estimate(parts, isUrgent)
-	// planFor plans the parts that a rule does not allow to drop, and reports whether they fit a share of the segment.
+	// planFor selects the parts that the rule does not allow dropping, and reports whether they fit in the
+	// given fraction of the segment.
 	planFor := func(may dropRule, share float64) bool {
 		plan = segmentPlan{seg: seg}
 		for _, part := range parts {
@@ -297,7 +306,8 @@ func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool
 
 func keepAll(*Log, metadata.StreamConfig, int64) bool { return false }
 
-// liveParts returns the parts of a sealed segment that still belong to their logs and have not expired, by log. reclaimMu is held.
+// liveParts returns the parts of a sealed segment that have neither been truncated nor expired, sorted by
+// log. reclaimMu must be held.
 func (s *Store) liveParts(seg *segmentInfo) (parts []segmentPart) {
 	if s.segment(seg.id) == nil {
 		return nil
@@ -306,7 +316,7 @@ func (s *Store) liveParts(seg *segmentInfo) (parts []segmentPart) {
 	if err != nil {
 		return nil // retention reports it
 	}
-	expired := tooOld(s.age() - seg.age) // a stream that is too large loses its oldest records first, which may be in packs
+	expired := tooOld(s.age() - seg.age) // by time only: an oversized stream loses its oldest records first, and those may be in packs
 	for _, ref := range slices.Sorted(maps.Keys(x)) {
 		g, e := s.logByRef(ref), x[ref]
 		if g == nil || g.Partition().Stream == "" || g.removed.Load() {
@@ -320,8 +330,8 @@ func (s *Store) liveParts(seg *segmentInfo) (parts []segmentPart) {
 	return parts
 }
 
-// unpackedParts returns the live parts of a segment that have no reliable copy. Packs from before the last start become
-// reliable by being verified.
+// unpackedParts returns the live parts of a segment that have no reliable copy. Packs written before the
+// store was opened are verified first, which makes them reliable.
 func (s *Store) unpackedParts(ctx context.Context, seg *segmentInfo, isUrgent bool) []segmentPart {
 	s.reclaimMu.Lock()
 	parts := s.liveParts(seg)
@@ -340,8 +350,9 @@ func (s *Store) unpackedParts(ctx context.Context, seg *segmentInfo, isUrgent bo
 	return parts
 }
 
-// estimate sets the packed size of the parts of a segment. It compresses a sample of each part with an eighth of the bytes
-// or more, once. The others are assumed to be like the largest.
+// estimate sets the packed size of each part of a segment. For every part that accounts for at least an
+// eighth of the bytes, it compresses a sample once. Smaller parts are assumed to compress like the largest
+// one.
 func (r *repackState) estimate(parts []segmentPart, isUrgent bool) {
 	var largest segmentPart
 	total := int64(0)
@@ -363,8 +374,8 @@ func (r *repackState) estimate(parts []segmentPart, isUrgent bool) {
 	}
 }
 
-// sampleRatio compresses up to size bytes of batches from the beginning of a range. It returns their size in a pack, relative to
-// that of their frames in the journal. It returns 1 if it can't read any.
+// sampleRatio compresses up to size bytes of batches from the start of a range and returns the ratio of their
+// packed size to the size of their frames in the journal. It returns 1 if none can be read.
 func (l *Log) sampleRatio(r offsets, size int, isPaced bool) float64 {
 	b := l.synced()
 	b.limit, b.isPaced = min(b.limit, r.next), isPaced
@@ -372,7 +383,7 @@ func (l *Log) sampleRatio(r offsets, size int, isPaced bool) float64 {
 	batches, at := 0, max(r.first, b.start)
 	for at < b.limit && len(raw) < size/2 {
 		before := len(raw)
-		raw, _ = l.read(at, b, raw, size-before) // a reader that needs these records reports an error
+		raw, _ = l.read(at, b, raw, size-before) // readers that need these records will report the error
 		if len(raw) == before {
 			break
 		}
@@ -388,7 +399,8 @@ func (l *Log) sampleRatio(r offsets, size int, isPaced bool) float64 {
 	return float64(l.store.codec.BlockSize(sample)) / float64(len(sample)) * float64(len(raw)) / frames
 }
 
-// isReadable reads parts without writing anything, so that retrying a damaged segment does not wear the disk.
+// isReadable reports whether parts can be read. It writes nothing, so retrying a damaged segment does not
+// wear out the disk.
 func (s *Store) isReadable(ctx context.Context, parts []segmentPart, isUrgent bool) bool {
 	for _, part := range parts {
 		w := packWriter{ctx: ctx, log: part.log, isUrgent: isUrgent}
@@ -406,9 +418,9 @@ func (s *Store) isReadable(ctx context.Context, parts []segmentPart, isUrgent bo
 	return true
 }
 
-// runPass repacks some segments. If records can't be read, it goes on with the other logs and returns a *sourceError.
-// Their segment stays in the journal, since a failed read does not prove a loss. What the segments leave of room, in bytes, is
-// used to merge small packs.
+// runPass repacks the planned segments. If some records are unreadable, it continues with the other logs and
+// returns a *sourceError. Their segment stays in the journal, since a failed read does not prove a loss.
+// Whatever the segments leave of the given space, in bytes, is used to merge small packs.
 func (s *Store) runPass(ctx context.Context, pass []segmentPlan, room int64, isUrgent bool) (err error) {
 	var logs []*Log
 	var unreadable error
@@ -433,7 +445,7 @@ func (s *Store) runPass(ctx context.Context, pass []segmentPlan, room int64, isU
 			run := append(g.smallPacksBefore(rest[0].first, sizes[g], &room), rest[:n]...)
 			err, rest = w.write(offsets{run[0].first, rest[n-1].next}, w.logSource(run)), rest[n:]
 		}
-		if errors.Is(err, errLogChanged) || errors.Is(err, ErrOffsetOutOfRange) { // they were truncated or have expired meanwhile
+		if errors.Is(err, errLogChanged) || errors.Is(err, ErrOffsetOutOfRange) { // the records were truncated or expired in the meantime
 			err = nil
 		}
 		if failure, ok := errors.AsType[*sourceError](err); ok {
@@ -450,7 +462,7 @@ func (s *Store) runPass(ctx context.Context, pass []segmentPlan, room int64, isU
 	return cmp.Or(err, unreadable)
 }
 
-// skipUnreadable leaves the segment or pack with records that could not be read out of the next passes.
+// skipUnreadable excludes the segment or pack that holds the unreadable records from upcoming passes.
 func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
 	s.repacker.progress.Add(1)
 	for _, plan := range pass {
@@ -460,12 +472,13 @@ func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
 			return
 		}
 	}
-	for _, p := range g.packsIn(offsets{e.offset, e.offset + 1}) { // it was to be merged
+	for _, p := range g.packsIn(offsets{e.offset, e.offset + 1}) { // the pack was going to be merged
 		p.damaged.Store(true)
 	}
 }
 
-// markPacked notes the logs whose records in a segment have a reliable copy. isNew means that it was just written.
+// markPacked records the logs whose records in a segment have a reliable copy. isNew is set if the copy was
+// just written.
 func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
@@ -478,7 +491,7 @@ func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
 		case !slices.Contains(seg.packedLogs, g.ref):
 			isNew, seg.packedLogs = true, append(seg.packedLogs, g.ref)
 			g.mu.Lock()
-			g.bytes -= part.bytes // its packs count them now
+			g.bytes -= part.bytes // they now count toward its packs
 			g.mu.Unlock()
 		}
 	}
@@ -489,13 +502,13 @@ func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
 	seg.isAllPacked = isAll && len(seg.packedLogs) > 0
 }
 
-// trimJournal deletes the spare slots that exceed the limit. It also deletes those that the journal has no use for after it
-// was larger than usual: an older version had filled the disk, or a replica has caught up. Slots that retention has freed
-// stay, since the journal will fill them again.
+// trimJournal deletes spare slots that exceed the limit. It also deletes slots that the journal no longer
+// needs after having been unusually large, either because an older version filled the disk or because a
+// replica was catching up. Slots freed by retention are kept, since the journal will fill them again.
 func (s *Store) trimJournal(ctx context.Context) {
 	if s.pool.isOverdrawn() || s.pool.extraSlots() > 0 {
 		s.extendLimit()
-		for s.pool.room() <= 0 && s.freeOldest(0, releasedBelow) { // an idle store would keep its drained backlog beyond the limit
+		for s.pool.room() <= 0 && s.freeOldest(0, releasedBelow) { // otherwise an idle store would keep its drained backlog beyond the limit
 		}
 	}
 	for ctx.Err() == nil {

@@ -23,19 +23,21 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// modelLog is what a log should have. Its slices are only appended to or replaced, so a copy of it stays valid.
+// modelLog is the expected content of a log. Its slices are only ever appended to or replaced, so copies
+// remain valid.
 type modelLog struct {
 	first    int64    // offset of batches[0]
-	batches  [][]byte // with two records each
+	batches  [][]byte // two records each
 	released int64
 }
 
 func (l modelLog) end() int64 { return l.first + 2*int64(len(l.batches)) }
 
-// repackModel has the logs before and after the step that is under way. After a crash each log is one of the two.
+// repackModel holds the logs before and after the step in progress. After a crash, each log must match one of
+// the two.
 type repackModel struct{ before, after [crashPartitions]modelLog }
 
-// repackScript does random things to a store that repacks.
+// repackScript applies random operations to a store that repacks.
 type repackScript struct {
 	*repackModel
 	t     *testing.T
@@ -63,12 +65,12 @@ func (r *repackScript) open(fsys vfs.FS) (err error) {
 		return err
 	}
 	for p, l := range r.after {
-		r.store.Log(pid(p)).Release(min(l.released, r.before[p].released)) // a crash may have prevented a restart of the log
+		r.store.Log(pid(p)).Release(min(l.released, r.before[p].released)) // a crash may have prevented a reset of the log
 	}
 	return nil
 }
 
-// step does one thing. A full store is no error.
+// step applies one operation. A full store is not an error.
 func (r *repackScript) step() (err error) {
 	p := []int{0, 0, 0, 1, 2}[r.rng.IntN(5)]
 	g, l := r.store.Log(pid(p)), &r.after[p]
@@ -117,10 +119,10 @@ func (r *repackScript) append(p int, value string) error {
 	return r.commit(p, verbatim(r.store.Log(pid(p)), r.before[p].end(), r.epoch, b))
 }
 
-// commit commits an entry that r.after has already.
+// commit commits an entry that is already reflected in r.after.
 func (r *repackScript) commit(p int, e Entry) error {
 	_, err := r.store.Commit(e)
-	if errors.Is(err, ErrFull) || errors.Is(err, ErrOffsetOutOfRange) { // retention may have made room above the offset
+	if errors.Is(err, ErrFull) || errors.Is(err, ErrOffsetOutOfRange) { // retention may have freed records above the offset
 		r.after[p] = r.before[p]
 		return ErrFull
 	}
@@ -131,7 +133,7 @@ func (r *repackScript) commit(p int, e Entry) error {
 	return err
 }
 
-// differs returns an error unless a log has exactly these batches, except for released ones at its start.
+// differs returns an error unless g holds exactly the model's batches, apart from released ones at its start.
 func (l modelLog) differs(g *Log) error {
 	start := g.StartOffset()
 	if g.EndOffset() != l.end() || start < l.first || start > max(l.released, l.first) {
@@ -145,12 +147,12 @@ func (l modelLog) differs(g *Log) error {
 		}
 	}
 	if !bytes.Equal(got, bytes.Join(l.batches[(start-l.first)/2:], nil)) {
-		return fmt.Errorf("%s has other batches than were appended", g.Partition())
+		return fmt.Errorf("%s has different batches from those appended", g.Partition())
 	}
 	return nil
 }
 
-// settle compares a store with the model, and notes for each log whether the last step was made.
+// settle compares a store with the model and records, for each log, whether the last step took effect.
 func (m *repackModel) settle(t *testing.T, s *Store) {
 	t.Helper()
 	if damage, unclean := s.Damage(), s.Unclean(); len(damage)+len(unclean) > 0 {
@@ -173,7 +175,7 @@ func (m *repackModel) settle(t *testing.T, s *Store) {
 	wantAccounted(t, s)
 }
 
-// wantAccounted fails unless the store knows the size of its files.
+// wantAccounted fails the test unless the store's accounting matches the size of its files.
 func wantAccounted(t *testing.T, s *Store) {
 	t.Helper()
 	names, err := s.fs.List(s.cfg.segmentDir())
@@ -195,8 +197,9 @@ func wantAccounted(t *testing.T, s *Store) {
 	}
 }
 
-// wantOnlyOneCopy fails if records can still be read when their packs are gone, unless they are the right ones: the journal
-// must never offer truncated records in their place. It also fails if a start does not report the missing records.
+// wantOnlyOneCopy checks that once the packs are gone, any records that are still readable are the right
+// ones: the journal must never serve truncated records in their place. It also checks that Open reports the
+// missing records.
 func (m *repackModel) wantOnlyOneCopy(t *testing.T, cfg Config) {
 	t.Helper()
 	names, _ := cfg.FS.List(cfg.segmentDir())
@@ -216,11 +219,11 @@ func (m *repackModel) wantOnlyOneCopy(t *testing.T, cfg Config) {
 			got, err := g.Read(at, nil, 1)
 			lost, isLost := errors.AsType[*CorruptError](err)
 			if !isLost && !bytes.Equal(got, l.batches[(at-l.first)/2]) {
-				t.Fatalf("without packs %s has another batch at %d, or the error %v", g.Partition(), at, err)
+				t.Fatalf("without packs %s has a different batch at %d, or error %v", g.Partition(), at, err)
 			}
 			if isLost {
 				if first, _, ok, _ := g.Hole(at); !ok || first != at || !slices.Contains(s.Unclean(), g.Partition()) {
-					t.Fatalf("without packs %v; but Hole returns %d, %t, and unclean are %v", lost, first, ok, s.Unclean())
+					t.Fatalf("without packs %v; but Hole returns %d, %t, and the unclean partitions are %v", lost, first, ok, s.Unclean())
 				}
 				at = lost.LastOffset - 1
 			}
@@ -228,8 +231,8 @@ func (m *repackModel) wantOnlyOneCopy(t *testing.T, cfg Config) {
 	}
 }
 
-// The power fails before each file operation of a script that appends, truncates, repacks and expires records. Each
-// acknowledged batch is there afterwards, byte for byte, and nothing counts as damaged.
+// The power is cut before each file operation of a script that appends, truncates, repacks and expires
+// records. Every acknowledged batch must survive byte for byte, and nothing may be reported as damaged.
 func TestPowerCutAtEveryOperationOfRepacking(t *testing.T) {
 	t.Parallel()
 	m := &repackModel{}
@@ -251,7 +254,7 @@ func TestPowerCutAtEveryOperationOfRepacking(t *testing.T) {
 			s := openStore(t, script.config(w.disk))
 			defer s.Close()
 			w.model.settle(t, s)
-			s.maintain() // repacking continues where it was
+			s.maintain() // repacking resumes where it left off
 			w.model.settle(t, s)
 		})
 		if !ok {
@@ -260,7 +263,8 @@ func TestPowerCutAtEveryOperationOfRepacking(t *testing.T) {
 	}
 }
 
-// Long random scripts go on after power cuts and stops. CISTERN_SIM_SEEDS sets their number.
+// Long random scripts run across power cuts and clean shutdowns. CISTERN_SIM_SEEDS sets the number of
+// scripts.
 func TestRepackingModel(t *testing.T) {
 	t.Parallel()
 	seeds, _ := strconv.ParseUint(os.Getenv("CISTERN_SIM_SEEDS"), 10, 64)
@@ -297,19 +301,19 @@ func TestRepackingModel(t *testing.T) {
 	}
 }
 
-// testClock is the time of a store, which moves only when a test says so.
+// testClock is a store clock that only advances when the test says so.
 type testClock struct{ mono atomic.Int64 }
 
 func (c *testClock) advance(d time.Duration) { c.mono.Add(int64(d)) }
 
-// config returns the configuration of a store with this clock and a number of small segments.
+// config returns the configuration of a store with this clock and the given number of small segments.
 func (c *testClock) config(fsys vfs.FS, slots int64) Config {
 	now := func() time.Duration { return time.Second + time.Duration(c.mono.Load()) }
 	return Config{Dir: "store", FS: fsys, SegmentBytes: SegmentBytesMin, MaxBytes: slots * SegmentBytesMin, Logger: slog.New(slog.DiscardHandler),
 		Clock: Clock{Mono: now, Wall: func() time.Time { return time.Unix(1798459200, 0).Add(now()) }, Sleep: func(time.Duration) {}}}
 }
 
-// maintain does what Run does in one round.
+// maintain does the work of one iteration of Run.
 func (s *Store) maintain() {
 	ctx := context.Background()
 	s.updateWitness()
@@ -322,7 +326,7 @@ func (s *Store) maintain() {
 	s.trimJournal(ctx)
 }
 
-// reading returns a value like that of a sensor.
+// reading returns a value that resembles a sensor reading.
 func reading(n int) string {
 	return fmt.Sprintf(`{"temperature":%.2f,"humidity":%.1f,"battery":97,"status":"normal","unit":"celsius"}`, 20+float64(n%137)/100, 45+float64(n%23)/10)
 }

@@ -26,7 +26,8 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// backlog is a store with the stream "a", whose readings arrive one at a time. It keeps a copy of partition 0.
+// backlog is a store with one stream, "a", whose readings arrive one at a time. It keeps a copy of partition
+// 0.
 type backlog struct {
 	*Store
 	t       *testing.T
@@ -59,14 +60,14 @@ func (b *backlog) open() {
 	b.Store = openStore(b.t, b.clock.config(fsys, b.slots))
 }
 
-// restart stops the store, calls damage, and opens the store again.
+// restart closes the store, calls damage, and reopens the store.
 func (b *backlog) restart(damage func()) {
 	await.NoError(b.t, b.Close())
 	damage()
 	b.open()
 }
 
-// cutPower opens the store again without a stop, after damage was called.
+// cutPower simulates a power cut, calls damage, and reopens the store.
 func (b *backlog) cutPower(damage func()) {
 	after := b.disk.Crash(1, vfstest.Tear{})
 	b.Close()
@@ -77,7 +78,7 @@ func (b *backlog) cutPower(damage func()) {
 
 func (b *backlog) first() *Log { return b.Log(pid(0)) }
 
-// add appends a reading to partition 0, a second after the last one.
+// add appends a reading to partition 0, one second after the previous one.
 func (b *backlog) add() error {
 	b.clock.advance(time.Second)
 	builder := batch.NewBuilder(metadata.CodecNone)
@@ -91,7 +92,7 @@ func (b *backlog) add() error {
 	return err
 }
 
-// trickle appends n readings while Run's work is done.
+// trickle appends n readings while doing Run's background work.
 func (b *backlog) trickle(n int) {
 	b.t.Helper()
 	for i := range n {
@@ -101,7 +102,7 @@ func (b *backlog) trickle(n int) {
 	}
 }
 
-// settle lets all that is due happen.
+// settle runs all background work that is due.
 func (b *backlog) settle() {
 	for range 3 {
 		b.clock.advance(repackDelay)
@@ -111,7 +112,8 @@ func (b *backlog) settle() {
 	b.maintain()
 }
 
-// lost reads partition 0 and returns the ranges that can't be read. It fails if another batch is not as it was appended.
+// lost reads partition 0 and returns the unreadable ranges. It fails the test if any other batch differs from
+// what was appended.
 func (b *backlog) lost() (lost []offsets) {
 	b.t.Helper()
 	g := b.first()
@@ -150,7 +152,7 @@ func (b *backlog) overwrite(path string, pos int64, data []byte) {
 	await.NoError(b.t, errors.Join(err, f.Sync(), f.Close()))
 }
 
-// repair patches lost records, as the repairer of a replica does.
+// repair patches lost records the way a replica's repairer does.
 func (b *backlog) repair(lost ...offsets) {
 	for _, r := range lost {
 		for part := range slices.Chunk(b.batches[r.first:r.next], 20) {
@@ -159,15 +161,17 @@ func (b *backlog) repair(lost ...offsets) {
 	}
 }
 
-// runLong marks a test with thousands of commits on one goroutine. The race detector would need minutes for it.
+// runLong marks a test that makes thousands of commits on one goroutine, which would take minutes under the
+// race detector.
 func runLong(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it is long, and has no concurrency")
+		t.Skip("long test with no concurrency")
 	}
 	t.Parallel()
 }
 
-// A trickle takes a few dozen bytes for each reading, for a few percent more writes, and the journal keeps its slots.
+// A trickle of readings ends up taking a few dozen bytes each, at the cost of a few percent more writes, and
+// the journal keeps its slots.
 func TestTrickleIsRepacked(t *testing.T) {
 	runLong(t)
 	const n = 20_000
@@ -176,7 +180,7 @@ func TestTrickleIsRepacked(t *testing.T) {
 	b.restart(func() {})
 	b.wantIntact()
 	if st := b.Stats(); st.PackedBytes > 40*n || st.UsedBytes > st.PackedBytes+12*SegmentBytesMin || st.Patches > 0 {
-		t.Errorf("%d readings take %d bytes in packs, and %d in all", n, st.PackedBytes, st.UsedBytes)
+		t.Errorf("%d readings take %d bytes in packs, and %d in total", n, st.PackedBytes, st.UsedBytes)
 	}
 	if slots, _ := b.pool.slotFiles(); slots < b.pool.journalSlots() {
 		t.Errorf("the journal has %d slots, want %d for wear leveling", slots, b.pool.journalSlots())
@@ -189,7 +193,7 @@ func TestTrickleIsRepacked(t *testing.T) {
 	}
 }
 
-// With the real size of segments, repacking writes less than 5 % more.
+// With the real segment size, repacking adds less than 5% to the bytes written.
 func TestRepackingWritesLittle(t *testing.T) {
 	runLong(t)
 	clock := &testClock{}
@@ -209,7 +213,8 @@ func TestRepackingWritesLittle(t *testing.T) {
 	b.wantIntact()
 }
 
-// The number of files depends on the bytes of the backlog and the number of partitions, not on how long it has lasted.
+// The number of files depends on the size of the backlog and the number of partitions, not on the backlog's
+// age.
 func TestManySlowPartitions(t *testing.T) {
 	runLong(t)
 	const partitions = 40
@@ -232,7 +237,8 @@ func TestManySlowPartitions(t *testing.T) {
 	}
 }
 
-// The store has too few slots for a pass that is worth its files. The background repacks all the same, before a lane has to.
+// The store has too few slots for a pass that would fill its files. Background repacking must run anyway,
+// before a lane is forced to repack.
 func TestManyPartitionsInSmallStore(t *testing.T) {
 	runLong(t)
 	const partitions = 100
@@ -241,14 +247,14 @@ func TestManyPartitionsInSmallStore(t *testing.T) {
 		before := b.Stats().RepackWritten
 		mustAppend(t, b.Log(metadata.PartitionID{Stream: "a", Partition: int32(i % partitions)}), reading(i))
 		if before == 0 && b.Stats().RepackWritten > 0 {
-			t.Fatal("the first pass has delayed a commit")
+			t.Fatal("the first pass delayed a commit")
 		}
 		b.clock.advance(10 * time.Second)
 		b.maintain()
 	}
 }
 
-// Dense segments stay as they are, and so do drained ones that would be expensive to repack.
+// Dense segments are not repacked, and neither are drained segments that would be expensive to repack.
 func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
 	runLong(t)
 	for name, test := range map[string]struct {
@@ -274,7 +280,8 @@ func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
 	}
 }
 
-// A few undrained readings don't keep the segments of pictures that stay on site or may be dropped, with or without Run.
+// A few undrained readings must not pin segments full of pictures that are site-only or droppable, with or
+// without Run.
 func TestFewRecordsDoNotPinSegments(t *testing.T) {
 	runLong(t)
 	for _, test := range []struct{ hasRun, isDropped bool }{{true, false}, {false, false}, {true, true}, {false, true}} {
@@ -299,7 +306,7 @@ func TestFewRecordsDoNotPinSegments(t *testing.T) {
 	}
 }
 
-// smallDisk is a file system that has only some bytes for the files in the directory of the segments.
+// smallDisk is a file system that limits the total size of the files in the segment directory.
 type smallDisk struct {
 	vfs.FS
 	bytes *int64
@@ -338,7 +345,8 @@ func (f smallDiskFile) WriteAt(b []byte, pos int64) (int, error) {
 	return f.File.WriteAt(b, pos)
 }
 
-// Whatever limits the store, it is full only when most of it is packed. It takes records again when they were drained.
+// Whatever limits the store's size, it is only full once most of it is packed, and it accepts records again
+// after they are drained.
 func TestRepackingOnFullDisk(t *testing.T) {
 	for _, test := range []struct {
 		name                 string
@@ -381,7 +389,8 @@ func TestRepackingOnFullDisk(t *testing.T) {
 	}
 }
 
-// An older version, or a time in which repacking failed, has filled the whole store with sparse segments.
+// The whole store has been filled with sparse segments, either by an older version or while repacking was
+// failing.
 func TestFullJournalIsRepacked(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 200, nil)
@@ -400,7 +409,7 @@ func TestFullJournalIsRepacked(t *testing.T) {
 	b.settle()
 	b.trickle(100)
 	if st := b.Stats(); st.Full || st.RepackError != "" || st.TotalBytes > st.MaxBytes/8 {
-		t.Errorf("stats are %+v, want most of the disk given back", st)
+		t.Errorf("stats are %+v, want most of the disk freed", st)
 	}
 	b.cutPower(func() {})
 	b.wantIntact()
@@ -409,7 +418,7 @@ func TestFullJournalIsRepacked(t *testing.T) {
 	}
 }
 
-// The limit is lowered far below the size of a full journal. Its records are repacked, and fit.
+// The limit is lowered far below the size of a full journal. After repacking, its records fit.
 func TestLoweredLimitIsReachedByRepacking(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 400, nil)
@@ -419,7 +428,7 @@ func TestLoweredLimitIsReachedByRepacking(t *testing.T) {
 	before := b.Stats().TotalBytes
 	b.slots = 20
 	b.restart(func() {})
-	for range 60 { // without any other commit
+	for range 60 { // with no other commits
 		b.clock.advance(retentionInterval)
 		if b.maintain(); b.Stats().TotalBytes > before+SegmentBytesMin {
 			t.Fatalf("the store has grown from %d to %d bytes", before, b.Stats().TotalBytes)
@@ -433,7 +442,8 @@ func TestLoweredLimitIsReachedByRepacking(t *testing.T) {
 	b.wantIntact()
 }
 
-// Each file operation of repacking fails in turn. That loses nothing, shows in Stats, and ends when the disk works again.
+// Each file operation in repacking fails in turn. Nothing is lost, the failure shows in Stats, and it clears
+// when the disk recovers.
 func TestFailedRepacking(t *testing.T) {
 	runLong(t)
 	for _, op := range []vfstest.Op{vfstest.OpCreate, vfstest.OpWrite, vfstest.OpSync, vfstest.OpRead, vfstest.OpRename, vfstest.OpSyncDir} {
@@ -460,7 +470,7 @@ func TestFailedRepacking(t *testing.T) {
 	}
 }
 
-// A disk that has filled up while repacking failed takes records again within seconds after it has recovered.
+// A disk that filled up while repacking was failing accepts records again within seconds of recovering.
 func TestFullDiskRetriesRepackingSoon(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 32, nil)
@@ -473,8 +483,8 @@ func TestFullDiskRetriesRepackingSoon(t *testing.T) {
 	await.NoError(t, b.add())
 }
 
-// The power fails right after a truncation of packed records, so only its frame knows of it. The truncated records must stay
-// hidden at later starts too, which don't replay that frame any more.
+// The power is cut right after packed records are truncated, so the truncation is recorded only in its frame.
+// The truncated records must stay hidden after later restarts too, which no longer replay that frame.
 func TestTruncationOfPackSurvivesTwoStarts(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 64, nil)
@@ -495,7 +505,7 @@ func TestTruncationOfPackSurvivesTwoStarts(t *testing.T) {
 	b.wantIntact()
 }
 
-// flippingDisk stores a wrong bit in the first block of each packed file, and reports success.
+// flippingDisk silently flips a bit in the first block of each packed file.
 type flippingDisk struct{ vfs.FS }
 
 func (d flippingDisk) Create(name string) (vfs.File, error) {
@@ -527,7 +537,7 @@ func TestPackIsReadBackBeforeSegmentsAreFreed(t *testing.T) {
 	b.wantIntact()
 }
 
-// A segment that can't be read is not repacked, since the disk may come back. The others are.
+// An unreadable segment is not repacked, since the disk may recover. The other segments are.
 func TestUnreadableSegmentStays(t *testing.T) {
 	b := newBacklog(t, 64, nil)
 	for range 200 {
@@ -550,7 +560,8 @@ func TestUnreadableSegmentStays(t *testing.T) {
 	b.wantIntact()
 }
 
-// The disk reports the flushes of new packs, and loses their data in a power cut. It keeps the later commits.
+// The disk acknowledges the syncs of new packs but loses their data in a power cut, while keeping later
+// commits.
 func TestLyingFlushOfPack(t *testing.T) {
 	runLong(t)
 	for name, lose := range map[string]func(b *backlog, path string, size int64){
@@ -595,7 +606,7 @@ func TestLyingFlushOfPack(t *testing.T) {
 				lost := b.lost()
 				first, _, ok, err := b.first().Hole(0)
 				if len(lost) == 0 || !ok || first != lost[0].first || !slices.Contains(b.Unclean(), pid(0)) {
-					t.Fatalf("lost are %v; Hole returns %d, %t, %v, and unclean are %v", lost, first, ok, err, b.Unclean())
+					t.Fatalf("lost ranges %v; Hole returns %d, %t, %v; unclean partitions %v", lost, first, ok, err, b.Unclean())
 				}
 				if !b.Log(pid(0)).HasOnlyPackDamage() {
 					t.Error("HasOnlyPackDamage is false, although the journal is intact")
@@ -613,8 +624,8 @@ func (b *backlog) verify() (r VerifyReport) {
 	return r
 }
 
-// Bit rot in a pack costs the records of one block, which are reported with their offsets. A replica repairs them, and the
-// pack is then written again.
+// Bit rot in a pack loses the records of one block, which are reported with their offsets. A replica repairs
+// them, and the pack is then rewritten.
 func TestBitRotInPack(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 64, nil)
@@ -631,26 +642,26 @@ func TestBitRotInPack(t *testing.T) {
 	})
 	want := offsets{block.First, block.Next}
 	if lost := b.lost(); !slices.Equal(lost, []offsets{want}) {
-		t.Fatalf("lost are %v, want %v", lost, want)
+		t.Fatalf("lost ranges are %v, want %v", lost, want)
 	}
 	r := b.verify()
 	text := fmt.Sprintf("a/0: records %d to %d can't be read (%s", want.first, want.next-1, p.name)
 	if len(r.Problems) != 1 || !strings.HasPrefix(r.Problems[0], text) || r.Partitions["a/0"].Missing != want.next-want.first {
 		t.Errorf("problems %q, partitions %+v; want one that begins with %q", r.Problems, r.Partitions, text)
 	}
-	b.trickle(500) // the damaged pack is not merged, and does not stop repacking
+	b.trickle(500) // the damaged pack is not merged and does not block repacking
 	b.repair(want)
 	if r := b.verify(); len(r.Problems) > 0 || len(r.Mended) == 0 {
-		t.Errorf("after the repair: problems %q, mended %q", r.Problems, r.Mended)
+		t.Errorf("after the repair: problems %q, repaired %q", r.Problems, r.Mended)
 	}
 	b.settle()
 	b.wantIntact()
 	if r := b.verify(); len(r.Problems)+len(r.Mended) > 0 || b.Stats().Patches > 0 || slices.Contains(packFiles(t, b.Store), path) {
-		t.Errorf("problems %q, mended %q, %d patches; want the damaged file replaced", r.Problems, r.Mended, b.Stats().Patches)
+		t.Errorf("problems %q, repaired %q, %d patches; want the damaged file replaced", r.Problems, r.Mended, b.Stats().Patches)
 	}
 }
 
-// A pack that has lost only its index costs no records, and is rewritten without a replica.
+// A pack that has lost only its index loses no records, and is rewritten without help from a replica.
 func TestPackWithoutIndexIsRewritten(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 64, nil)
@@ -659,17 +670,17 @@ func TestPackWithoutIndexIsRewritten(t *testing.T) {
 	p := b.first().packsIn(allOffsets)[0]
 	b.restart(func() { b.overwrite(b.pool.pathOf(p.name), int64(p.IndexPos)+5, []byte("rot")) })
 	if r := b.verify(); len(r.Problems) > 0 || len(r.Mended) != 1 {
-		t.Errorf("problems %q, mended %q; want only a note about %s", r.Problems, r.Mended, p.name)
+		t.Errorf("problems %q, repaired %q; want only a note about %s", r.Problems, r.Mended, p.name)
 	}
 	b.wantIntact()
 	b.settle()
 	if r := b.verify(); len(r.Problems)+len(r.Mended) > 0 {
-		t.Errorf("problems %q, mended %q; want the file rewritten", r.Problems, r.Mended)
+		t.Errorf("problems %q, repaired %q; want the file rewritten", r.Problems, r.Mended)
 	}
 	b.wantIntact()
 }
 
-// Whichever packed file is missing, its records count as lost and not as expired, at every start.
+// Whichever packed file is missing, every Open reports its records as lost rather than expired.
 func TestMissingPackIsReported(t *testing.T) {
 	runLong(t)
 	for _, which := range []string{"first", "middle", "last"} {
@@ -686,14 +697,14 @@ func TestMissingPackIsReported(t *testing.T) {
 				t.Fatalf("%s file: losses %+v, damage %q; want the records %d to %d", which, losses, b.Damage(), p.First, p.Next-1)
 			}
 			if lost := b.lost(); !slices.Equal(lost, []offsets{p.offsets}) {
-				t.Fatalf("%s file: lost are %v, want %v", which, lost, p.offsets)
+				t.Fatalf("%s file: lost ranges are %v, want %v", which, lost, p.offsets)
 			}
 			b.restart(func() {})
 		}
 	}
 }
 
-// The journal is only a few files. Losing them costs their own records, not the backlog.
+// The journal is only a few files. Losing them loses their own records, but not the rest of the backlog.
 func TestPacksOutliveTheJournal(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 64, nil)
@@ -720,10 +731,10 @@ func TestPacksOutliveTheJournal(t *testing.T) {
 	}
 }
 
-// Records expire inside a pack, on time, and only when they were drained.
+// Records inside a pack expire on time, and only once they have been drained.
 func TestRetentionInPacks(t *testing.T) {
 	runLong(t)
-	const retention = 2000 // seconds, and records
+	const retention = 2000 // in seconds, which equals the number of records
 	b := newBacklog(t, 64, func(c *metadata.StreamConfig) { c.RetentionTime = retention * time.Second })
 	b.trickle(3000)
 	if start := b.first().StartOffset(); start != 0 {
@@ -757,7 +768,8 @@ func TestRetentionInPacks(t *testing.T) {
 	}
 }
 
-// An expired pack stays until the log's new start is durable. Otherwise its records would count as lost after a power cut.
+// An expired pack is kept until the log's new start offset is durable. Otherwise its records would count as
+// lost after a power cut.
 func TestExpiredPackWaitsForTheStart(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 64, nil)
@@ -775,7 +787,7 @@ func TestExpiredPackWaitsForTheStart(t *testing.T) {
 	}
 }
 
-// A stream that may drop its backlog is repacked first, loses its oldest records, and counts them.
+// A stream that may drop its backlog is first repacked, and only then drops and counts its oldest records.
 func TestDropOldestInPacks(t *testing.T) {
 	runLong(t)
 	for name, change := range map[string]func(*metadata.StreamConfig){
@@ -787,13 +799,13 @@ func TestDropOldestInPacks(t *testing.T) {
 		b.restart(func() {})
 		g := b.first()
 		if kept := g.EndOffset() - g.StartOffset(); kept < 4000 || g.Dropped() == 0 || g.Dropped() != g.StartOffset() {
-			t.Errorf("%s: the log has %d records from %d on, and %d count as dropped", name, kept, g.StartOffset(), g.Dropped())
+			t.Errorf("%s: the log has %d records starting at %d, and %d count as dropped", name, kept, g.StartOffset(), g.Dropped())
 		}
 		b.wantIntact()
 	}
 }
 
-// A stream that exceeds its size loses the oldest records of all its partitions alike.
+// A stream that exceeds its size limit drops the oldest records evenly from all its partitions.
 func TestRetentionBytesAcrossPartitions(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 64, func(c *metadata.StreamConfig) { c.Partitions, c.DropUndrained, c.RetentionBytes = 4, true, 100<<10 })
@@ -812,8 +824,8 @@ func TestRetentionBytesAcrossPartitions(t *testing.T) {
 	}
 }
 
-// Starts in quick succession find packs beside the segments and packs that these replace. They neither count these records
-// twice, nor write them again. An idle store removes the old copies.
+// After restarts in quick succession, Open finds packs alongside the segments and packs they replace. These
+// records must be neither counted twice nor rewritten, and an idle store must remove the old copies.
 func TestRestartsDuringRepacking(t *testing.T) {
 	b := newBacklog(t, 64, nil)
 	for len(b.first().packs.retired) == 0 {
@@ -821,15 +833,15 @@ func TestRestartsDuringRepacking(t *testing.T) {
 		b.maintain()
 	}
 	b.restart(func() {})
-	b.maintain() // a start repacks what there is
+	b.maintain() // everything left is repacked after a restart
 	size, usage := b.first().Bytes(), b.first().storedBytes()
 	for range 5 {
 		b.restart(func() {})
 		if got, stored := b.first().Bytes(), b.first().storedBytes(); math.Abs(float64(got)/float64(size)-1) > 0.02 || stored > usage*2 {
-			t.Fatalf("after a start the log has %d bytes, %d on disk; before it had %d and %d", got, stored, size, usage)
+			t.Fatalf("after a restart the log has %d bytes, %d on disk; before it had %d and %d", got, stored, size, usage)
 		}
 		if b.maintain(); b.Stats().RepackWritten > 0 {
-			t.Fatal("a start has repacked the same records again")
+			t.Fatal("the same records were repacked again after a restart")
 		}
 	}
 	b.clock.advance(settleTime)
@@ -839,7 +851,7 @@ func TestRestartsDuringRepacking(t *testing.T) {
 	b.wantIntact()
 }
 
-// The smallest store repacks too, and takes about what Usage promises.
+// Even the smallest store repacks, and holds about as much as Usage predicts.
 func TestSmallestStore(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 4, nil)
@@ -867,7 +879,7 @@ func TestOffsetForTimeInPacks(t *testing.T) {
 		await.NoError(t, err)
 		for _, from := range []int64{0, want} {
 			if got := b.first().OffsetForTime(from, h.MaxTimestamp); got > want || got < max(from, want-blockRecords) {
-				t.Errorf("the time of record %d, from %d on: offset %d", want, from, got)
+				t.Errorf("search for the time of record %d starting at %d: got offset %d", want, from, got)
 			}
 		}
 	}
@@ -876,7 +888,7 @@ func TestOffsetForTimeInPacks(t *testing.T) {
 	}
 }
 
-// Readers get every batch while Run repacks, merges and frees, and the slots are used again.
+// Readers get every batch while Run repacks, merges and frees, and while slots are reused.
 func TestReadersDuringRepacking(t *testing.T) {
 	t.Parallel()
 	b := newBacklog(t, 16, nil)
@@ -892,7 +904,7 @@ func TestReadersDuringRepacking(t *testing.T) {
 				raw, err := g.ReadPaced(at, nil, 2000)
 				for h, one := range batchesOf(raw) {
 					if h.BaseOffset != at || !bytes.Contains(one, []byte(reading(int(at)))) {
-						err = fmt.Errorf("got the batch of offset %d, or other bytes", h.BaseOffset)
+						err = fmt.Errorf("got the wrong batch or wrong bytes, at offset %d", h.BaseOffset)
 					}
 					at++
 				}
@@ -911,7 +923,7 @@ func TestReadersDuringRepacking(t *testing.T) {
 	b.wantIntact()
 }
 
-// A patch file of data format 1 is read, and later merged. One of records that were truncated is removed.
+// A patch file in data format 1 is readable and is later merged. A patch of truncated records is removed.
 func TestVersion1Patches(t *testing.T) {
 	b := newBacklog(t, 64, nil)
 	for range 100 {
@@ -943,7 +955,8 @@ func TestVersion1Patches(t *testing.T) {
 	}
 }
 
-// Usage predicts how many more readings fit, before and after they are repacked, and whether they are drained or not.
+// Usage predicts how many more readings will fit, before and after repacking and whether or not they are
+// drained.
 func TestUsagePredictsCapacity(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 24, nil)
@@ -966,7 +979,7 @@ func TestUsagePredictsCapacity(t *testing.T) {
 		}
 	}
 	if got := float64(len(b.batches) - before); math.Abs(got/predicted-1) > 0.2 {
-		t.Errorf("%.0f more readings fitted, predicted were %.0f", got, predicted)
+		t.Errorf("%.0f more readings fit, but the prediction was %.0f", got, predicted)
 	}
 	if u := b.Usage(); u.BacklogBytes < u.CapacityBytes*95/100 {
 		t.Errorf("when the store is full: %+v", u)

@@ -13,17 +13,17 @@ import (
 	"cistern/segstore/segment"
 )
 
-// replay applies the frames of a segment while the store is opened.
+// replay applies the frames of a segment while the store is being opened.
 type replay struct {
 	lane    *lane
-	at      int // index of the segment among its lane's, oldest first
+	at      int // index among the lane's segments, oldest first
 	slot    slotInfo
 	lastSeq uint64
 	age     int64
-	end     int64 // position
+	end     int64 // file position after the last commit
 	index   segment.Index
 
-	snapshot *snapshot // the last that was read
+	snapshot *snapshot // the most recent one read
 	live     map[uint64]bool
 }
 
@@ -68,12 +68,13 @@ func (r *replay) frame(f segment.Frame) error {
 			g.epochs.observe(h.LeaderEpoch, h.BaseOffset)
 		}
 	default:
-		return fmt.Errorf("%s is not known to this version: it was written by a newer one", f.Type)
+		return fmt.Errorf("%s is unknown to this version: it was written by a newer version", f.Type)
 	}
 	return nil
 }
 
-// replayCut notes a truncation or restart for the log's packs. Its frame ends with the generation, except in format 1.
+// replayCut records a truncation or reset for the log's packs. The frame ends with the generation, except in
+// format 1.
 func (l *Log) replayCut(generation []byte, offset int64) {
 	if len(generation) > 0 {
 		c := cut{binary.BigEndian.Uint64(generation), offset}
@@ -82,19 +83,19 @@ func (l *Log) replayCut(generation []byte, offset int64) {
 	}
 }
 
-// indexFrame notes a batch, truncation or restart in x and returns the log's end.
+// indexFrame adds a batch, truncation or reset to x and returns the log's new end offset.
 func indexFrame(x segment.Index, f segment.Frame) (end int64, err error) {
 	switch f.Type {
 	case segment.FrameTruncate:
 		if len(f.Payload) != 8 && len(f.Payload) != 16 {
-			return 0, fmt.Errorf("truncation has %d bytes, 8 or 16 expected", len(f.Payload))
+			return 0, fmt.Errorf("truncation frame has %d bytes, expected 8 or 16", len(f.Payload))
 		}
 		end = int64(binary.BigEndian.Uint64(f.Payload))
 		x.Truncate(f.Partition, end)
 		return end, nil
 	case segment.FrameRestart:
 		if len(f.Payload) != 16 && len(f.Payload) != 24 {
-			return 0, fmt.Errorf("restart has %d bytes, 16 or 24 expected", len(f.Payload))
+			return 0, fmt.Errorf("reset frame has %d bytes, expected 16 or 24", len(f.Payload))
 		}
 		end = int64(binary.BigEndian.Uint64(f.Payload))
 		x.Restart(f.Partition, end)
@@ -114,9 +115,9 @@ func (r *replay) restore(snap *snapshot) error {
 	for _, p := range snap.Partitions {
 		g := r.lane.store.logOf(p.Ref, r.lane.index)
 		if g.lane != r.lane {
-			return fmt.Errorf("partition %d is in lane %s and in %s", p.Ref, g.lane.name(), r.lane.name())
+			return fmt.Errorf("partition %d is in both lane %s and lane %s", p.Ref, g.lane.name(), r.lane.name())
 		}
-		g.name.Store(&metadata.PartitionID{Stream: p.Stream, Partition: p.Partition}) // in case flash has lost its stream
+		g.name.Store(&metadata.PartitionID{Stream: p.Stream, Partition: p.Partition}) // in case the disk has lost its stream record
 		g.start, g.end, g.restarts = p.Start, p.End, p.Restarts
 		var err error
 		if g.epochs, err = decodeEpochs(p.Epochs); err != nil {
@@ -126,7 +127,7 @@ func (r *replay) restore(snap *snapshot) error {
 	return nil
 }
 
-// bindNames sets the names of the logs that were found, as their streams are named now.
+// bindNames gives the recovered logs the current names of their streams.
 func (s *Store) bindNames() error {
 	s.state.forgetDropped()
 	if err := s.checkFacts(); err != nil {
@@ -156,18 +157,19 @@ func (s *Store) bindNames() error {
 	return nil
 }
 
-// restoreStream makes a stream with default settings for a log whose stream flash has lost.
+// restoreStream creates a stream with the default configuration for a log whose stream record the disk has
+// lost.
 func (s *Store) restoreStream(g *Log) error {
 	id := g.Partition()
 	if id.Stream == "" {
-		s.log.Error("flash lost the name of a partition: its records are kept, and can be seen with `cistern dump`", incident.DiskDamage.Attr(), "partition", g.ref, "lane", g.lane.name())
+		s.log.Error("the disk lost the name of a partition: its records are kept and can be viewed with `cistern dump`", incident.DiskDamage.Attr(), "partition", g.ref, "lane", g.lane.name())
 		return nil
 	}
-	if s.logs[id] != nil { // another log has its name now
+	if s.logs[id] != nil { // another log now has this name
 		id.Stream = metadata.OrphanName(g.ref, metadata.Origin(id.Stream))
 		id.Partition = 0
 	}
-	s.log.Warn("flash lost the settings of a stream: the partition continues with default settings", incident.StateLost.Attr(), "partition", id)
+	s.log.Warn("the disk lost the configuration of a stream: the partition continues with the defaults", incident.StateLost.Attr(), "partition", id)
 	c, known := s.streams[id.Stream]
 	if !known {
 		c = metadata.DefaultStreamConfig(id.Stream)
@@ -192,7 +194,7 @@ func (s *Store) restoreStream(g *Log) error {
 	return nil
 }
 
-// forgetRemoved drops the facts about removed streams that have no batches in any segment.
+// forgetRemoved drops the state entries of removed streams that no longer have batches in any segment.
 func (s *Store) forgetRemoved() error {
 	return s.eachStream(func(rec *streamRecord) {
 		if rec.Removed == 0 {

@@ -8,20 +8,20 @@ import (
 	"cistern/segstore/batch"
 )
 
-// inFlight is a batch of the commit that is being written. data is a part of the
-// lane's buffer and valid under the log's mutex only.
+// inFlight is a batch in the commit that is being written. data aliases the lane's buffer and is only valid
+// while the log's mutex is held.
 type inFlight struct {
 	next int64 // offset after the batch
 	data []byte
 }
 
-// Replicate makes the log one of several replicas. Its high watermark goes back to the
-// log's start, and then moves only by SetHighWatermark.
+// Replicate marks the log as one of several replicas. Its high watermark moves back to the start offset, and
+// from then on is advanced only by SetHighWatermark.
 //
-// The lane's goroutine calls placed before it writes batches of the log. ReadPlaced can
-// return them from then on. placed must not block.
+// The lane's goroutine calls the callback just before it writes batches to the log, at which point ReadPlaced
+// can already return them. The callback must not block.
 //
-// Call it before Run and before the first read.
+// Replicate must be called before [Store.Run] and before the first read.
 func (l *Log) Replicate(placed func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -33,12 +33,13 @@ func (l *Log) Replicate(placed func()) {
 	}
 }
 
-// BeforeFree makes retention call fn before it moves the log's start to start. If fn puts the checkpoint of the log's
-// replica, that is durable no later than the new start. fn must not block.
+// BeforeFree registers fn to be called before retention advances the log's start offset to start. If fn puts
+// the replica's checkpoint into State, the checkpoint is durable no later than the new start offset. fn must
+// not block.
 func (l *Log) BeforeFree(fn func(start int64)) { l.beforeFree.Store(&fn) }
 
-// SetHighWatermark is called when every in-sync replica has the records below offset. It
-// never goes back, nor beyond the log's end.
+// SetHighWatermark is called when every in-sync replica has the records below offset. It never moves the high
+// watermark backward or beyond the log's end offset.
 func (l *Log) SetHighWatermark(offset int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -48,8 +49,8 @@ func (l *Log) SetHighWatermark(offset int64) {
 	}
 }
 
-// PlacedOffset returns the end of the log, including the batches that are being written. It
-// goes back to EndOffset when the write fails.
+// PlacedOffset returns the end offset of the log including the batches that are still being written. It falls
+// back to EndOffset if the write fails.
 func (l *Log) PlacedOffset() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -71,12 +72,12 @@ func (l *Log) LastEpoch() int32 {
 	return l.epochs.last()
 }
 
-// Truncated returns the number of records that truncations and restarts have removed
-// since the log exists. After a crash the last ones may not be counted.
+// Truncated returns the total number of records removed by truncations and resets. The most recent ones may
+// be missing from the count after a crash.
 func (l *Log) Truncated() int64 { return l.get(&l.truncated) }
 
-// ReadPlaced is like Read, but up to PlacedOffset, for a leader's followers. Batches that are not on flash
-// yet come from memory.
+// ReadPlaced is like [Log.Read] and returns the same errors, but reads up to PlacedOffset. A leader uses it
+// to serve its followers. Batches that are not yet on disk are read from memory.
 func (l *Log) ReadPlaced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	if out, ok := l.readFlight(offset, buf, sizeMax); ok {
 		return out, nil
@@ -102,14 +103,14 @@ func (l *Log) readFlight(offset int64, buf []byte, sizeMax int) ([]byte, bool) {
 	return buf, true
 }
 
-// clearFlight removes the batches from flight. The mutex is held.
+// clearFlight forgets the in-flight batches. l.mu must be held.
 func (l *Log) clearFlight() {
 	clear(l.flight)
 	l.flight = l.flight[:0]
 }
 
-// batchAt returns the base offset of the batch that holds offset, since only whole
-// batches can be truncated. At the log's end it returns offset. The lane's goroutine calls it.
+// batchAt returns the base offset of the batch that contains offset, since only whole batches can be
+// truncated. At the end of the log it returns offset itself. It is called on the lane's goroutine.
 func (l *Log) batchAt(offset int64) (int64, error) {
 	if offset == l.next || offset == l.StartOffset() {
 		return offset, nil
@@ -136,7 +137,7 @@ func (l *Log) batchAt(offset int64) (int64, error) {
 	return h.BaseOffset, err
 }
 
-// restart empties the log. It continues at offset in segment id. The mutex is held.
+// restart empties the log, which then continues at offset in segment id. l.mu must be held.
 func (l *Log) restart(id uint64, offset int64) {
 	l.epochs = nil
 	l.truncated += l.end - l.start

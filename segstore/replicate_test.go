@@ -15,10 +15,10 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// heldSync is a file system whose syncs block if armed is set.
+// heldSync is a file system whose syncs block while armed is set.
 type heldSync struct {
 	vfs.FS
-	armed chan error // each sync waits for its result from here
+	armed chan error // each sync waits to receive its result from this channel
 }
 
 func (h *heldSync) Open(name string) (vfs.File, error) {
@@ -48,46 +48,46 @@ func heldStore(t *testing.T) (*Store, *heldSync, *Log) {
 	return s, h, s.Log(pid(0))
 }
 
-// submit submits a group, and returns a channel that gets its entries when they are done.
+// submit submits a group and returns a channel that receives its entries when they are done.
 func submit(s *Store, entries ...Entry) (done chan []Entry) {
 	done = make(chan []Entry, 1)
 	s.Submit(&Group{Entries: entries, Done: func(g *Group) { done <- g.Entries }})
 	return done
 }
 
-// admitEpoch returns an Entry.Admit that accepts every batch in an epoch.
+// admitEpoch returns an Entry.Admit that accepts every batch in the given epoch.
 func admitEpoch(epoch int32) func(*batch.Header, int64) (int32, error) {
 	return func(*batch.Header, int64) (int32, error) { return epoch, nil }
 }
 
-// The leader has not synced a commit yet. Followers get its batches from memory, other readers
-// don't.
+// Before the leader has synced a commit, followers can read its batches from memory, but other readers
+// cannot.
 func TestFollowersReadBeforeTheSync(t *testing.T) {
 	s, h, g := heldStore(t)
 	placed := make(chan int64, 10)
 	g.Replicate(func() { placed <- g.PlacedOffset() })
 	mustCommit(t, Entry{Log: g, Batch: makeBatch(t, "a", "b"), Admit: admitEpoch(4)})
 	if end := <-placed; end != 2 || g.EndOffset() != 2 || g.HighWatermark() != 0 {
-		t.Fatalf("placed %d, end %d, high watermark %d; want 2, 2, 0", end, g.EndOffset(), g.HighWatermark())
+		t.Fatalf("unsynced offset %d, end %d, high watermark %d; want 2, 2, 0", end, g.EndOffset(), g.HighWatermark())
 	}
 	h.armed = make(chan error)
 	done := submit(s, Entry{Log: g, Batch: makeBatch(t, "c"), Admit: admitEpoch(4)}, Entry{Log: g, Batch: makeBatch(t, "d", "e"), Admit: admitEpoch(4)})
 	if end := <-placed; end != 5 || g.EndOffset() != 2 || g.PlacedOffset() != 5 {
-		t.Fatalf("placed %d, end %d; want 5, 2", end, g.EndOffset())
+		t.Fatalf("unsynced offset %d, end %d; want 5, 2", end, g.EndOffset())
 	}
 	if epoch, end := g.EndOffsetForEpoch(4); epoch != 4 || end != 5 || g.LastEpoch() != 4 {
 		t.Errorf("epoch %d ends at %d, the last is %d; want 4, 5, 4", epoch, end, g.LastEpoch())
 	}
 	for offset, want := range map[int64]string{0: "[0 1]", 2: "[2 3 4]", 3: "[3 4]", 4: "[3 4]", 5: "[]"} {
 		if buf, err := g.ReadPlaced(offset, nil, 1<<20); err != nil || fmt.Sprint(offsetsOf(t, buf)) != want {
-			t.Errorf("placed from %d: %v, %v; want %s", offset, offsetsOf(t, buf), err, want)
+			t.Errorf("unsynced read from %d: %v, %v; want %s", offset, offsetsOf(t, buf), err, want)
 		}
 	}
 	if buf, err := g.ReadPlaced(2, nil, 1); err != nil || fmt.Sprint(offsetsOf(t, buf)) != "[2]" {
 		t.Errorf("one byte at most: %v, %v; want one batch", offsetsOf(t, buf), err)
 	}
 	if _, err := g.ReadPlaced(6, nil, 1); !errors.Is(err, ErrOffsetOutOfRange) {
-		t.Errorf("read behind the last placed batch: %v, want ErrOffsetOutOfRange", err)
+		t.Errorf("read beyond the last unsynced batch: %v, want ErrOffsetOutOfRange", err)
 	}
 	if _, err := g.Read(1, nil, 1); !errors.Is(err, ErrOffsetOutOfRange) {
 		t.Errorf("read above the high watermark: %v, want ErrOffsetOutOfRange", err)
@@ -116,7 +116,7 @@ func TestFollowersReadBeforeTheSync(t *testing.T) {
 	close(h.armed)
 }
 
-// Followers have fetched a batch, and then the leader fails to write it. The next batch at that offset
+// If the leader fails to write a batch that followers have already fetched, the next batch at that offset
 // needs a newer leader epoch.
 func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 	s, h, g := heldStore(t)
@@ -143,7 +143,7 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 		t.Fatalf("followers got %v, want offset 1", got)
 	}
 	if epoch, end := g.EndOffsetForEpoch(9); epoch != 4 || end != 1 || g.PlacedOffset() != 1 || g.LastEpoch() != 4 {
-		t.Errorf("epoch %d ends at %d, placed %d; want 4, 1, 1", epoch, end, g.PlacedOffset())
+		t.Errorf("epoch %d ends at %d, unsynced offset %d; want 4, 1, 1", epoch, end, g.PlacedOffset())
 	}
 	close(h.armed)
 	s.lanes[1].repair()
@@ -160,13 +160,13 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 	}
 }
 
-// Admit is called in the order of the log, with the offset that the batch will get, and only if there is
-// room for the batch.
+// Admit is called in log order with the offset that the batch will get, and only if there is space for the
+// batch.
 func TestAdmit(t *testing.T) {
 	s, _, g := heldStore(t)
 	g.Replicate(nil)
 	refused := errors.New("a duplicate")
-	var calls []int64 // their offsets
+	var calls []int64 // the offset passed to each call
 	admit := func(err error) func(*batch.Header, int64) (int32, error) {
 		return func(_ *batch.Header, base int64) (int32, error) {
 			calls = append(calls, base)
@@ -185,13 +185,13 @@ func TestAdmit(t *testing.T) {
 		return err
 	}
 	if err := verbatim(4, 5); !errors.Is(err, ErrWrongEpoch) {
-		t.Errorf("a verbatim batch of another epoch: %v, want ErrWrongEpoch", err)
+		t.Errorf("a verbatim batch with another epoch: %v, want ErrWrongEpoch", err)
 	}
 	if err := errors.Join(verbatim(4, 4), verbatim(5, 5)); err != nil {
 		t.Error(err)
 	}
 	if err := verbatim(4, 4); !errors.Is(err, ErrWrongEpoch) {
-		t.Errorf("a batch of an older epoch: %v, want ErrWrongEpoch", err)
+		t.Errorf("a batch with an older epoch: %v, want ErrWrongEpoch", err)
 	}
 	calls = nil
 	var last error
@@ -202,7 +202,7 @@ func TestAdmit(t *testing.T) {
 			return 6, nil
 		}}); last != nil {
 			if len(calls) != n {
-				t.Error("Admit was called for a batch without room")
+				t.Error("Admit was called for a batch that does not fit")
 			}
 			break
 		}
@@ -212,8 +212,8 @@ func TestAdmit(t *testing.T) {
 	}
 }
 
-// A follower's log is emptied and continues at another offset, above or below its end. The log has only the
-// new records, also after the store was reopened.
+// A follower's log is reset to another offset, above or below its end. It must hold only the new records,
+// even after the store is reopened.
 func TestRestart(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openWithStream(t, crashConfig(p), 1)
@@ -273,7 +273,7 @@ func TestRestart(t *testing.T) {
 	check()
 	s.Log(pid(0)).Release(101)
 	add(8, 6, "d")
-	restart(101) // older segments have this offset
+	restart(101) // older segments contain this offset
 	add(3, 6, "e")
 	check()
 	reopen()
@@ -299,8 +299,8 @@ func TestRestart(t *testing.T) {
 	s.Close()
 }
 
-// The end of a segment was truncated, and new records have its offsets. When the segment is freed, the new
-// records stay.
+// The end of a segment is truncated, and new records reuse its offsets. Freeing the segment must not remove
+// the new records.
 func TestFreeTruncatedSegment(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openWithStream(t, crashConfig(p), 1)
@@ -329,19 +329,19 @@ func TestFreeTruncatedSegment(t *testing.T) {
 	s.Close()
 }
 
-// A truncation or restart changes the log's bounds before the index. Otherwise a reader between the
-// two changes would report the records as lost.
+// A truncation or reset must update the log's bounds before the index. Otherwise a reader running between the
+// two updates would report the records as lost.
 func TestCutChangesBoundsFirst(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		s, _, g := heldStore(t)
 		for range 4 {
 			mustAppend(t, g, "v")
 		}
-		g.lane.activeMu.RLock() // blocks the change of the index
+		g.lane.activeMu.RLock() // blocks the index update
 		cut := submit(s, Entry{Log: g, Truncate: !restart, Restart: restart, Offset: 2})
 		moved := await.Until(func() bool { return g.EndOffset() == 2 })
 		if !moved {
-			t.Errorf("restart %v: the log ends at %d before the index changes, want 2", restart, g.EndOffset())
+			t.Errorf("reset %v: the log ends at %d before the index changes, want 2", restart, g.EndOffset())
 		}
 		g.lane.activeMu.RUnlock()
 		if done := <-cut; done[0].Err != nil {
@@ -350,11 +350,11 @@ func TestCutChangesBoundsFirst(t *testing.T) {
 	}
 }
 
-// A follower's log is truncated and continued with batches of another leader, again and again. Readers
-// never get records that were truncated before, nor an error about lost records.
+// A follower's log is repeatedly truncated and refilled with batches from another leader. Readers must never
+// get records that were already truncated, or an error about lost records.
 func TestReadDuringTruncation(t *testing.T) {
 	s, _, g := heldStore(t)
-	var epoch atomic.Int32 // of the log's end; records below low are never truncated
+	var epoch atomic.Int32 // epoch at the end of the log; records below low are never truncated
 	const low, rounds = 6, 60
 	add := func(n int) error {
 		for range n {
@@ -377,7 +377,7 @@ func TestReadDuringTruncation(t *testing.T) {
 					return
 				default:
 				}
-				oldest := epoch.Load() - 1 // the truncation of this epoch may not be done yet
+				oldest := epoch.Load() - 1 // this epoch's truncation may not have finished yet
 				buf, err := g.Read(low+3, nil, 1)
 				if errors.Is(err, ErrOffsetOutOfRange) || err == nil && len(buf) == 0 {
 					continue
@@ -405,8 +405,8 @@ func TestReadDuringTruncation(t *testing.T) {
 	await.NoError(t, err)
 }
 
-// The segment with a truncation is not freed before an older one, which has the truncated records and
-// undrained ones of another partition. The truncation is still in effect, also after a restart.
+// A segment with a truncation must not be freed before an older segment that holds the truncated records
+// along with undrained records of another partition. The truncation stays in effect, even after a restart.
 func TestTruncationStaysWithTruncatedRecords(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openWithStream(t, crashConfig(p), 3)
@@ -430,9 +430,9 @@ func TestTruncationStaysWithTruncatedRecords(t *testing.T) {
 	for s.freeFirst(s.lanes[1], releasedBelow) {
 	}
 	if s.segment(cut) == nil || s.segment(pinned) == nil || cut == pinned || s.segment(cut+1) != nil {
-		t.Fatal("want the segment behind the truncation freed, and those with the truncation and the truncated records not")
+		t.Fatal("want the segment after the truncation freed, and those with the truncation and the truncated records kept")
 	}
-	add(2, 6, "filler") // until a snapshot without the freed segments is on flash
+	add(2, 6, "filler") // until a snapshot without the freed segments is on disk
 	for range 2 {
 		got := readLog(t, log(0)).records // reads across segments
 		if len(got) != 11 || got[1].value[:3] != "old" || got[2].value[:3] != "new" {
@@ -444,8 +444,9 @@ func TestTruncationStaysWithTruncatedRecords(t *testing.T) {
 	s.Close()
 }
 
-// Retention has moved a log's start, and the log is truncated to its start. Its last epoch is that of the
-// record before, also after a restart. With another epoch the leader would take the log for a diverging one.
+// After retention has advanced a log's start offset, the log is truncated to it. Its last epoch must be that
+// of the preceding record, even after a restart. With any other epoch, the leader would consider the log
+// divergent.
 func TestEpochBeforeTheStart(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openWithStream(t, crashConfig(p), 1)
@@ -473,7 +474,7 @@ func TestEpochBeforeTheStart(t *testing.T) {
 	s.Close()
 }
 
-// Leader epochs of batches in the journal replace those that were stored in snapshots.
+// The leader epochs of batches in the journal override those stored in snapshots.
 func TestObserveEpochs(t *testing.T) {
 	for _, c := range []struct {
 		stored epochCache
@@ -483,7 +484,7 @@ func TestObserveEpochs(t *testing.T) {
 	}{
 		{epochCache{{3, 0}}, 3, 7, "[{3 0}]"},
 		{epochCache{{3, 0}, {5, 10}}, 5, 12, "[{3 0} {5 10}]"},
-		{epochCache{{3, 0}, {5, 10}}, 4, 10, "[{3 0} {4 10}]"}, // epoch 5 is of a failed commit
+		{epochCache{{3, 0}, {5, 10}}, 4, 10, "[{3 0} {4 10}]"}, // epoch 5 is from a failed commit
 		{epochCache{{3, 0}}, 5, 10, "[{3 0} {5 10}]"},          // the batch is newer than the snapshot
 		{epochCache{{3, 0}, {4, 2}, {5, 4}}, 4, 4, "[{3 0} {4 2}]"},
 	} {

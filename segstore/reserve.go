@@ -9,20 +9,21 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The local reserve keeps a site working when its backlog has filled the store. Records that are never drained (streams with
-// drain = false, and tables) may use all slots that records can have. The backlog must leave some of them free, or filled with
-// records that may be dropped. Local records then recycle these slots, so they are never rejected because of an outage.
+// The local reserve keeps a site working after its backlog has filled the store. Records that are never
+// drained (tables, and streams with drain = false) may use every slot available to records, whereas the
+// backlog must leave some slots free or filled with droppable records. Local records recycle those slots, so
+// they are never rejected because of an outage.
 
-// demand is what a lane needs room for. A higher one gets room that a lower one does not.
+// demand classifies what a lane needs space for. A higher class may use space that is denied to a lower one.
 type demand int
 
 const (
-	forBacklog demand = iota // records of streams that drain
-	forLocal                 // other records
-	forFacts                 // and truncations: without them no segment could be freed
+	forBacklog demand = iota // records of streams that are drained
+	forLocal                 // all other records
+	forFacts                 // state entries and truncations, without which no segment could be freed
 )
 
-// demand returns the demand of the log's records.
+// demand returns the space class of the log's records.
 func (l *Log) demand() demand {
 	if l.isLocal.Load() {
 		return forLocal
@@ -33,13 +34,14 @@ func (l *Log) demand() demand {
 const (
 	localShare    = 64 // the local reserve is 1/localShare of a large store
 	maxLocalSlots = 32
-	// A store with fewer slots than this has a reserve only for a stream with drain = false, and with less than half of them none.
+	// A store with fewer slots than this has a reserve only if some stream has drain = false. With fewer than
+	// half this many, it never has one.
 	minSlotsForReserve = 16
 )
 
-// localSlots returns the size of the local reserve.
+// localSlots returns the size of the local reserve, in slots.
 func (s *Store) localSlots() int {
-	// Other files that fill the file system must not turn the store into one that is too small for a reserve.
+	// Unrelated files filling up the file system must not make the store look too small for a reserve.
 	intended := int(s.pool.maxBytes / s.pool.size)
 	if s.isCrowded {
 		intended = max(intended, minSlotsForReserve)
@@ -52,15 +54,16 @@ func (s *Store) localSlots() int {
 	return max(0, min(wanted, usable-s.workingSlots()))
 }
 
-// minLocalSlots returns the number of slots that local records need to go on forever. Each lane needs a segment without a
-// backlog. One more slot takes the next segment, and one the tables' packed files.
+// minLocalSlots returns the number of slots needed to keep writing local records indefinitely: one
+// backlog-free segment per lane, one slot for the next segment, and one for the tables' packed files.
 func (s *Store) minLocalSlots() int { return max(s.usedLanes(), 1) + 2 }
 
-// workingSlots returns the number of slots without which no backlog can pass: the reserved ones, one for each lane, and the next one.
+// workingSlots returns the minimum number of slots needed to pass any backlog through the store: the reserved
+// slots, one per lane, and one for the next segment.
 func (s *Store) workingSlots() int { return s.reservedSlots() + max(s.usedLanes(), 1) + 1 }
 
-// spareSlots returns the number of slots that are made in advance. They include the smallest local reserve, since space that is
-// merely free can be taken by other files.
+// spareSlots returns the number of slots to create in advance. This includes the minimum local reserve,
+// because space that is merely free could be taken by other files.
 func (s *Store) spareSlots() int {
 	if s.localSlots() == 0 {
 		return SpareSegments
@@ -68,22 +71,25 @@ func (s *Store) spareSlots() int {
 	return s.reservedSlots() + s.minLocalSlots() + 1
 }
 
-// extendLimit lets the files exceed MaxBytes as far as the local reserve is occupied: by the backlog, as after the limit was
-// lowered, or by tables that have grown during an outage. The backlog gets none of that room, so the extension shrinks with it.
-// extendLimit reports whether there is more room now. The first call may read many footers.
+// extendLimit lets the files exceed MaxBytes to the extent that the local reserve is occupied, either by the
+// backlog (for example after the limit was lowered) or by tables that grew during an outage. The backlog
+// cannot use the extra space, so the extension shrinks as the backlog does. extendLimit reports whether more
+// space is now available. The first call may read many footers.
 func (s *Store) extendLimit() bool {
 	if s.localSlots() == 0 {
 		return s.pool.setLimit(0, 0)
 	}
 	others := s.pinnedBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes
 	records, files := s.tableBytes()
-	// Only records raise the limit, so that the local records between them can't. But when a table is compacted, the limit has to
-	// cover its segments until they are repacked, which takes room.
+	// Only the tables' own records raise the limit, not the local records interleaved with them. When a table
+	// is compacted, however, the limit has to cover its segments until they are repacked, which itself needs
+	// space.
 	return s.pool.setLimit(others+records, others+files)
 }
 
-// tableBytes returns the size of the tables' logs, and that of the segments and packs with records that they still need. Each table
-// limits its live values, and compacts its log to a few times their size. Pinned logs count as tables: see Log.Pin.
+// tableBytes returns the size of the tables' logs, and the size of the segments and packs holding records
+// that the tables still need. Each table limits its live values and compacts its log to a small multiple of
+// their size. Pinned logs count as tables; see Log.Pin.
 func (s *Store) tableBytes() (records, files int64) {
 	segments := map[uint64]bool{}
 	for _, g := range s.Logs() {
@@ -110,10 +116,10 @@ func (s *Store) tableBytes() (records, files int64) {
 			files += seg.size
 		}
 	}
-	return min(records, files), files // replaced values count as records until they are freed
+	return min(records, files), files // superseded values count as records until they are freed
 }
 
-// pinnedBytes returns the size of the sealed segments and packs with a backlog that may not be dropped.
+// pinnedBytes returns the size of the sealed segments and packs that hold a backlog that may not be dropped.
 func (s *Store) pinnedBytes() (bytes int64) {
 	for _, g := range s.Logs() {
 		for _, p := range g.packsIn(allOffsets) {
@@ -146,11 +152,11 @@ func (s *Store) hasLocalStream() bool {
 	return false
 }
 
-// isFullFor reports whether the lane had no room when it last searched for some.
+// isFullFor reports whether the lane's last search for space in class d failed.
 func (l *lane) isFullFor(d demand) bool { return d != forFacts && l.full[d].Load() }
 
-// noteRoom stores the result of a search for room. Room for a demand is also room for higher ones, and a lack of room is
-// also one for lower ones.
+// noteRoom records the result of a search for space. Space for one class implies space for the higher
+// classes, and a lack of space applies to the lower classes too.
 func (l *lane) noteRoom(d demand, err error) {
 	if d == forFacts {
 		return
@@ -164,7 +170,7 @@ func (l *lane) noteRoom(d demand, err error) {
 	}
 }
 
-// findRecordRoom makes room for records to take a number of slots, or returns ErrFull.
+// findRecordRoom frees enough space for records to use the given number of slots, or returns ErrFull.
 func (s *Store) findRecordRoom(l *lane, slots int, d demand) error {
 	keep := 0
 	if d == forBacklog {
@@ -183,24 +189,26 @@ func (s *Store) findRecordRoom(l *lane, slots int, d demand) error {
 	return s.findRoom(l, s.reservedSlots()+slots, d)
 }
 
-// repackUntilFreeable reports whether a number of slots can be freed, after repacking if necessary. It frees only what has a
-// copy in packs, since subscribers may still need the records in the local reserve.
+// repackUntilFreeable reports whether the given number of slots could be freed, repacking first if necessary.
+// It only frees data that has a copy in packs, since subscribers may still need the records in the local
+// reserve.
 func (s *Store) repackUntilFreeable(l *lane, slots int) bool {
 	for !s.canFree(slots) {
-		// Repacking works in the space of the reserved slots, which its last pass may have used.
+		// Repacking uses the space of the reserved slots, which its last pass may have consumed.
 		hasProgress := s.findRoom(l, s.reservedSlots(), forBacklog) == nil && s.repackForRoom()
 		for s.freeOldest(0, keepAll) || s.freeReplacedPacks(math.MaxInt64) {
 			hasProgress = true
 		}
 		if !hasProgress {
-			return s.canFree(slots) // another lane or Run may have made room meanwhile
+			return s.canFree(slots) // another lane or Run may have freed space in the meantime
 		}
 	}
 	return true
 }
 
-// repackReserve repacks one segment that only the live values of tables keep from being freed, and reports whether it did. Unlike
-// other passes it ignores packLimit and the pause after a failure, since a backlog that does not fit causes both.
+// repackReserve repacks one segment that could be freed but for live table values, and reports whether it
+// did. Unlike other passes, it ignores packLimit and the backoff after a failure, since an oversized backlog
+// triggers both.
 func (s *Store) repackReserve() bool {
 	s.repacker.acquire()
 	defer s.repacker.release()
@@ -212,8 +220,8 @@ func (s *Store) repackReserve() bool {
 				continue
 			}
 			if plan, ok := s.planSegment(ctx, seg, true); ok && plan.bytes <= room {
-				// Unless small packs are merged, one for each recycled segment would use up the reserve. The old and the
-				// new copy have to share the space of one slot.
+				// Small packs must be merged, or one pack per recycled segment would use up the reserve. The
+				// old and new copies have to fit in the space of one slot together.
 				s.noteRepackResult(ctx, s.runPass(ctx, []segmentPlan{plan}, min(room, s.cfg.SegmentBytes/4), true))
 				return s.repacker.progress.Load() != before
 			}
@@ -222,7 +230,8 @@ func (s *Store) repackReserve() bool {
 	return false
 }
 
-// canFree reports whether records could have this many more slots, if all were dropped that may be.
+// canFree reports whether this many more slots would be available to records if everything droppable were
+// dropped.
 func (s *Store) canFree(slots int) bool {
 	missing := int64(slots+s.reservedSlots()-s.pool.roomOnDisk()) * s.cfg.SegmentBytes
 	return missing <= 0 || s.droppableBytes(context.Background(), missing) >= missing

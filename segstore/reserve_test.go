@@ -11,14 +11,15 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// reserveTest is a store with a backlog, a stream that stays on site, and a table.
+// reserveTest is a store with a backlog, a site-only stream and a table.
 type reserveTest struct {
 	*backlog
 	hasRun     bool
-	isFollower bool // of the local stream and the table
+	isFollower bool // follows the local stream and the table
 }
 
-// append appends a local record. A follower gets it with its offset, and learns that the one before it is committed.
+// append appends a local record. A follower receives the record with its offset, and learns that the previous
+// one is committed.
 func (r *reserveTest) append(g *Log, value string) error {
 	if !r.isFollower {
 		return appendValue(r.Store, g, r.t, value)
@@ -40,7 +41,7 @@ func (r *reserveTest) tick() {
 	}
 }
 
-// fill appends to partition 1 of the backlog until that is rejected, with local records in between.
+// fill appends to partition 1 of the backlog, interleaved with local records, until an append is rejected.
 func (r *reserveTest) fill(value func(int) string) (accepted int) {
 	for ; ; accepted++ {
 		err := appendValue(r.Store, r.Log(pid(1)), r.t, value(accepted))
@@ -55,7 +56,8 @@ func (r *reserveTest) fill(value func(int) string) (accepted int) {
 	}
 }
 
-// control writes local records until they have taken a number of slots twice. Devices keep trying to add to the backlog.
+// control writes enough local records to fill the given number of slots twice, while devices keep trying to
+// add to the backlog.
 func (r *reserveTest) control(slots int64) {
 	r.t.Helper()
 	const valueBytes = 7000
@@ -77,14 +79,15 @@ func (r *reserveTest) control(slots int64) {
 	}
 }
 
-// Local streams and tables go on for as long as the backlog fills the store, also after restarts. The backlog loses nothing.
+// Local streams and tables keep working for as long as the backlog fills the store, even across restarts, and
+// the backlog loses nothing.
 func TestLocalReserve(t *testing.T) {
 	dense := func(int) string { return noise(9000) }
 	for _, test := range []struct {
 		name                 string
 		slots                int64
 		value                func(int) string
-		lane                 string // of the local stream
+		lane                 string // the local stream's lane
 		hasRun, isFileSystem bool
 	}{
 		{"pictures", 16, dense, "normal", true, false},
@@ -100,7 +103,7 @@ func TestLocalReserve(t *testing.T) {
 			if limit := test.slots * SegmentBytesMin; test.isFileSystem {
 				r.slots, r.wrap = 10*test.slots, func(fsys vfs.FS) vfs.FS { return smallDisk{fsys, &limit} }
 				r.restart(func() {})
-				r.slots = test.slots // the next start has the same limit in max_bytes
+				r.slots = test.slots // after the restart, the same limit comes from max_bytes
 			}
 			local := testStream("local", 1)
 			local.SiteOnly, local.Lane = true, test.lane
@@ -123,13 +126,14 @@ func TestLocalReserve(t *testing.T) {
 			backlog.Release(backlog.EndOffset())
 			r.clock.advance(time.Minute)
 			if r.maintain(); backlog.Condition() != Ready || r.fill(dense) == 0 {
-				t.Error("the backlog takes no records after it was drained")
+				t.Error("the backlog accepts no records after it was drained")
 			}
 		})
 	}
 }
 
-// A table grows far beyond the local reserve during an outage. The store exceeds its limit by that much, until the values are deleted.
+// A table grows far beyond the local reserve during an outage. The store exceeds its limit by that amount
+// until the values are deleted.
 func TestTableOutgrowsLocalReserve(t *testing.T) {
 	const slots, valueBytes = 16, 7000
 	for name, localPerValue := range map[string]int{"alone": 0, "between local records": 2} {
@@ -166,7 +170,7 @@ func TestTableOutgrowsLocalReserve(t *testing.T) {
 				r.maintain()
 			}
 			if st, most := r.Stats(), int64(slots+1)*SegmentBytesMin; st.TotalBytes > most {
-				t.Errorf("after the table has shrunk the files take %d bytes, want at most %d", st.TotalBytes, most)
+				t.Errorf("after the table has shrunk, the files take %d bytes, want at most %d", st.TotalBytes, most)
 			}
 		})
 	}
@@ -186,14 +190,14 @@ func TestLargeTableIsCompacted(t *testing.T) {
 			g = r.table()
 		}
 		if err := r.append(g, noise(valueBytes)); err != nil {
-			t.Fatalf("record %d, of %s: %v", n, g.Partition(), err)
+			t.Fatalf("record %d of %s: %v", n, g.Partition(), err)
 		}
 		if n%150 == 149 {
 			r.table().Release(r.table().EndOffset() - 30)
 			for r.freeOldest(0, releasedBelow) {
 			}
 			r.reopenLanes()
-			r.trimJournal(t.Context()) // before the repacker's turn
+			r.trimJournal(t.Context()) // before the repacker runs
 		}
 	}
 	if st, most := r.Stats(), int64(2*slots)*SegmentBytesMin; st.TotalBytes > most {
@@ -201,15 +205,15 @@ func TestLargeTableIsCompacted(t *testing.T) {
 	}
 }
 
-// Local streams and tables go on when the store loses room that it had counted on: another file fills the file system, or the
-// limit is lowered below the backlog.
+// Local streams and tables keep working when the store loses space it was counting on, either because another
+// file fills the file system or because the limit is lowered below the size of the backlog.
 func TestLocalReserveAfterLossOfRoom(t *testing.T) {
 	const slots = 24
 	dense := func(int) string { return noise(9000) }
 	for _, test := range []struct {
 		name          string
-		before, after int64 // the limit in slots; 0: the default
-		isYoung       bool  // the backlog begins only after the loss
+		before, after int64 // the limit in slots; 0 means the default
+		isYoung       bool  // the backlog only starts after the space is lost
 		isDiskFull    bool
 		hadNoReserve  bool
 		isFollower    bool
@@ -261,7 +265,7 @@ func TestLocalReserveAfterLossOfRoom(t *testing.T) {
 			}
 			backlog := r.Log(pid(1))
 			if backlog.StartOffset() != 0 || backlog.EndOffset() > end+SegmentBytesMin/7000 {
-				t.Errorf("the backlog has the offsets %d to %d, want 0 to about %d", backlog.StartOffset(), backlog.EndOffset(), end)
+				t.Errorf("the backlog has offsets %d to %d, want 0 to about %d", backlog.StartOffset(), backlog.EndOffset(), end)
 			}
 			if got, most := r.Stats().TotalBytes, size+int64(r.spareSlots())*SegmentBytesMin; got > most {
 				t.Errorf("the store has grown from %d to %d bytes, want at most %d", size, got, most)
@@ -275,7 +279,7 @@ func TestLocalReserveAfterLossOfRoom(t *testing.T) {
 				t.Errorf("the backlog is drained and the store is idle, but its files take %d of %d bytes", st.TotalBytes, st.MaxBytes)
 			}
 			if r.fill(dense) == 0 {
-				t.Error("the backlog takes no records after it was drained")
+				t.Error("the backlog accepts no records after it was drained")
 			}
 			if r.tick(); r.Stats().TotalBytes > r.Stats().MaxBytes {
 				t.Errorf("after the backlog was drained the stats are %+v, want the files within the limit", r.Stats())

@@ -12,20 +12,20 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// retentionInterval is the interval at which Run frees expired segments. It does so earlier
-// after a segment was sealed, or if flash is full.
+// retentionInterval is how often Run frees expired segments. It also does so whenever a segment is sealed or
+// the disk is full.
 const retentionInterval = 5 * time.Second
 
-// fullRetry is the pause after a search that found no room.
+// fullRetry is the backoff after a failed search for space.
 const fullRetry = 200 * time.Millisecond
 
-// errSlotsPending means that slots were freed, but that the lane's segment has no room for the list of live segments that
-// makes them usable. Another lane has to write it: see lane.placeOrAwaitSlot.
-var errSlotsPending = errors.New("the free slots wait for a list of the live segments")
+// errSlotsPending means that slots have been freed, but the lane's segment has no space for the list of live
+// segments that would make them usable. Another lane has to write the list; see lane.placeOrAwaitSlot.
+var errSlotsPending = errors.New("the freed slots are waiting for the list of live segments to be written")
 
-// takeSlot returns a slot for a new segment of l. If there is none, it frees the oldest segments
-// that may be dropped, beginning with the lane of the lowest priority. It returns ErrFull or errSlotsPending if that does not
-// help. Facts may use the last slots, and make a new one beyond the limit.
+// takeSlot returns a slot for l's next segment. If none is free, it frees the oldest droppable segments,
+// starting with the lowest-priority lane, and returns ErrFull or errSlotsPending if that does not help. State
+// entries may use the last slots, and may create a new one beyond the limit.
 func (s *Store) takeSlot(l *lane, d demand) (uint32, error) {
 	if d == forFacts {
 		for s.pool.room() <= 0 && s.freeOldest(0, releasedBelow) {
@@ -49,14 +49,14 @@ func (s *Store) takeSlot(l *lane, d demand) (uint32, error) {
 		if s.pool.room() > s.reservedSlots() && s.pool.isWaiting() {
 			return 0, errSlotsPending
 		}
-		// Another lane or the repacker has taken the room, or has made some since.
+		// Another lane or the repacker took the space, or has freed some since. Try again.
 	}
 }
 
-// reservedSlots returns the number of slots that records must leave free. Small facts need one if flash is
-// full, since drain positions must be saved before segments can be freed. And each lane needs one: a
-// freed slot can be used only when the lane's next snapshot is on flash. Repacking needs the space of a second
-// slot, since it writes a pack before it frees anything.
+// reservedSlots returns the number of slots that records must leave free. State entries need one when the
+// disk is full, because drain cursors must be saved before segments can be freed. Each lane needs one,
+// because a freed slot is only usable once the lane's next snapshot is on disk. Repacking needs the space of
+// a second slot, because it writes a pack before freeing anything.
 func (s *Store) reservedSlots() int {
 	slots := min(max(s.usedLanes(), 1), max(1, int(s.pool.maxBytes/s.pool.size/reserveShare)))
 	if s.pool.canReserveForRepacking() {
@@ -77,9 +77,10 @@ func (s *Store) usedLanes() (n int) {
 // The reserve is at most 1/reserveShare of a store.
 const reserveShare = 4
 
-// findRoom makes room until the given number of slots is free. It frees what is not needed, then repacks the backlog, and
-// only then drops undrained records of streams that allow it. A backlog can't displace those of a lane with a higher priority.
-// Local records can, since their reserve may consist of them.
+// findRoom reclaims space until the given number of slots is free. It first frees what is no longer needed,
+// then repacks the backlog, and only then drops undrained records from streams that allow it. A backlog
+// cannot displace the records of a higher-priority lane. Local records can, since those records may be what
+// fills their reserve.
 func (s *Store) findRoom(l *lane, slots int, d demand) error {
 	lastLane := l.index
 	if d == forLocal && s.localSlots() > 0 {
@@ -91,7 +92,7 @@ func (s *Store) findRoom(l *lane, slots int, d demand) error {
 		case s.freeReplacedPacks(math.MaxInt64):
 		case d == forLocal && s.repackReserve():
 		case s.repackForRoom():
-		case s.pool.room() >= slots: // another lane or Run has made room meanwhile
+		case s.pool.room() >= slots: // another lane or Run freed space in the meantime
 		case s.closing.Load():
 			return ErrFull
 		case s.freeOldest(lastLane, mayDrop):
@@ -106,8 +107,8 @@ func (s *Store) findRoom(l *lane, slots int, d demand) error {
 // dropRule reports whether a log's records below next may be deleted.
 type dropRule func(g *Log, c metadata.StreamConfig, next int64) bool
 
-// freeOldest frees the oldest segment or pack that may be dropped. It begins with the lane of the lowest priority, and ends
-// with lastLane.
+// freeOldest frees the oldest droppable segment or pack. It tries the lanes from the lowest priority up to
+// lastLane.
 func (s *Store) freeOldest(lastLane uint8, may dropRule) bool {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
@@ -119,15 +120,16 @@ func (s *Store) freeOldest(lastLane uint8, may dropRule) bool {
 	return false
 }
 
-// releasedBelow reports whether the records below next were released. mayDrop also allows records that the
-// stream's policy drops when flash is full.
+// releasedBelow is a dropRule that allows dropping only records that have been released.
 func releasedBelow(g *Log, _ metadata.StreamConfig, next int64) bool { return g.Released() >= next }
 
+// mayDrop is like releasedBelow, but also allows dropping records if the stream's policy is to drop them when
+// the disk is full.
 func mayDrop(g *Log, c metadata.StreamConfig, next int64) bool {
 	return c.WhenFull == metadata.DropOldest || releasedBelow(g, c, next)
 }
 
-// freeFirst frees the lane's oldest segment or pack for which may returns true for all logs.
+// freeFirst frees the lane's oldest segment or pack whose records may all be dropped according to the rule.
 func (s *Store) freeFirst(l *lane, may dropRule) bool {
 	var oldest packView
 	var owner *Log
@@ -166,12 +168,12 @@ func (l *Log) firstPack() (packView, bool) {
 	return packView{p, offsets{max(p.First, l.start), p.next}}, true
 }
 
-// retain frees the records that have expired, and the segments that were repacked.
+// retain frees expired records and repacked segments.
 func (s *Store) retain() {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
 	now, mono := s.age(), s.cfg.Clock.Mono()
-	if s.pool.isOverdrawn() { // nothing can wait for settleTime
+	if s.pool.isOverdrawn() { // no space to wait for settleTime
 		mono += settleTime
 	}
 	s.freeReplacedPacks(mono)
@@ -180,9 +182,9 @@ func (s *Store) retain() {
 		for seg := s.segmentFrom(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(l.index, seg.id+1) {
 			isSettled := len(seg.packedLogs) == 0 || mono-seg.packedAt >= settleTime
 			if isOldest {
-				blocks.expireUpTo(seg.age) // a stream that is too large loses its oldest records, wherever they are
+				blocks.expireUpTo(seg.age) // an oversized stream loses its oldest records, wherever they are stored
 			}
-			isCandidate := isOldest || seg.isAllPacked // records expire in order, repacked segments are freed anywhere
+			isCandidate := isOldest || seg.isAllPacked // records expire in order, but repacked segments can be freed in any order
 			isFreed := isSettled && isCandidate && s.free(seg, s.expired(now-seg.age))
 			isOldest = isOldest && isFreed
 		}
@@ -193,15 +195,15 @@ func (s *Store) retain() {
 	}
 }
 
-// blockExpiry expires the packed records of a lane's logs block by block, the oldest first.
+// blockExpiry expires the packed records in a lane's logs block by block, oldest first.
 type blockExpiry struct {
 	store   *Store
 	now     int64 // the store's age
 	logs    []logBlocks
-	dropped map[*Log]int64 // undrained records
+	dropped map[*Log]int64 // number of undrained records dropped
 }
 
-// logBlocks has the first blocks of a log's first pack, at least one.
+// logBlocks holds one or more of the leading blocks of a log's first pack.
 type logBlocks struct {
 	log    *Log
 	blocks []agedRange
@@ -219,9 +221,9 @@ func (e *blockExpiry) isExpired(g *Log, r agedRange) bool {
 	return !e.store.needs(need{g, r.next}, e.store.expired(e.now-r.age))
 }
 
-// add adds a log if its first block may have expired. Only then it reads the index.
+// add adds a log if its first block may have expired. The pack's index is read only in that case.
 func (e *blockExpiry) add(g *Log) {
-	const maxBlocks = 32 // so that thousands of logs take little memory
+	const maxBlocks = 32 // bounds memory use when there are thousands of logs
 	p, ok := g.firstPack()
 	if ok && e.isExpired(g, agedRange{offsets{next: p.offsets.first + 1}, p.OldestAge}) {
 		blocks := g.agedRanges(p)
@@ -229,7 +231,7 @@ func (e *blockExpiry) add(g *Log) {
 	}
 }
 
-// expireUpTo expires blocks up to an age.
+// expireUpTo expires blocks committed up to the given store age.
 func (e *blockExpiry) expireUpTo(age int64) {
 	for len(e.logs) > 0 {
 		i := 0
@@ -242,7 +244,7 @@ func (e *blockExpiry) expireUpTo(age int64) {
 		if block.age > age {
 			return
 		}
-		if !e.isExpired(g, block) { // then the log's later blocks stay too
+		if !e.isExpired(g, block) { // the log's later blocks must stay too
 			e.logs = slices.Delete(e.logs, i, i+1)
 			continue
 		}
@@ -250,13 +252,13 @@ func (e *blockExpiry) expireUpTo(age int64) {
 		e.logs[i].blocks = e.logs[i].blocks[1:]
 		if len(e.logs[i].blocks) == 0 {
 			e.logs = slices.Delete(e.logs, i, i+1)
-			e.add(g) // with its next blocks
+			e.add(g) // load its next blocks
 		}
 	}
 }
 
-// reopenLanes searches for room for full lanes. Producers submit nothing to a full lane, so no
-// commit would search.
+// reopenLanes looks for space on behalf of full lanes. Producers do not submit to a full lane, so no commit
+// would trigger the search.
 func (s *Store) reopenLanes() {
 	for _, l := range s.lanes {
 		for _, d := range []demand{forLocal, forBacklog} {
@@ -267,25 +269,25 @@ func (s *Store) reopenLanes() {
 		}
 	}
 	s.listLiveInAnyLane()
-	if s.pool.isWaiting() && s.pool.canTradeSlot() { // no lane has room for the list, and none will begin a segment by itself
+	if s.pool.isWaiting() && s.pool.canTradeSlot() { // no lane has space for the list, and none will start a new segment unprompted
 		l := s.factsLane()
 		l.work.Lock()
 		defer l.work.Unlock()
 		isFresh := l.file != nil && l.pos == 0
 		if l.latched == nil && (isFresh || l.roll(forFacts) == nil) {
-			_ = l.commitFacts(&change{}) // its error latches the lane
+			_ = l.commitFacts(&change{}) // an error marks the lane as failed
 		}
 	}
 }
 
-// expired returns the rule of retention for records that were committed this many ms ago.
+// expired returns the retention rule for records that were committed age ms ago.
 func (s *Store) expired(age int64) dropRule {
 	return func(g *Log, c metadata.StreamConfig, next int64) bool {
 		return mayExpire(g, c, next) && (exceedsRetentionTime(c, age) || s.exceedsRetentionBytes(c))
 	}
 }
 
-// tooOld is like expired, by the retention time only.
+// tooOld is like expired, but considers only the retention time.
 func tooOld(age int64) dropRule {
 	return func(g *Log, c metadata.StreamConfig, next int64) bool {
 		return mayExpire(g, c, next) && exceedsRetentionTime(c, age)
@@ -313,11 +315,12 @@ func (s *Store) streamBytes(c metadata.StreamConfig) (sum int64) {
 	return sum
 }
 
-// free frees a sealed segment if each log that still has records there has them in packs too, or may allows to
-// drop them. Records above the high watermark are never dropped. Undrained ones are counted as dropped, and logged.
+// free frees a sealed segment if, for every log with records in it, those records are either in packs or
+// droppable according to the rule. Records above the high watermark are never dropped. Dropping undrained
+// records is counted and logged.
 func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	if seg.id >= s.lanes[seg.lane].needed.Load() {
-		return false // its snapshot has facts that no later one has
+		return false // its snapshot has state entries that no later snapshot has
 	}
 	x, err := s.summary(seg)
 	if err != nil {
@@ -343,7 +346,7 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 		case fate.isPacked:
 			g.leaveSegment(seg.id, nextID, next)
 			isRepacked = true
-		case next > e.Base: // otherwise all were truncated, and the log's start stays
+		case next > e.Base: // otherwise all were truncated, and the log's start offset is unchanged
 			s.logDropped(g, g.dropBelow(next, seg.age))
 		}
 	}
@@ -354,7 +357,7 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	s.indexes.drop(seg.id)
 	s.files.forget(slotFile(seg.slot))
 	if seg.size != s.cfg.SegmentBytes {
-		// Made when segments had another size: not used again.
+		// The file was created with a different segment size, so don't reuse it.
 		s.pool.discard(seg.slot, seg.size)
 		return true
 	}
@@ -362,31 +365,33 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	return true
 }
 
-// syncFooter syncs a segment that outlives the next one. Without a footer, Open takes the end of its commits from the next
-// segment: see seqEnd. A failure does not stop retention, since a full card would stop the lane.
+// syncFooter syncs a segment that is going to outlive its successor. If the footer were lost, Open would
+// derive the segment's last commit from the next segment (see seqEnd). A failure does not stop retention,
+// because a full disk would stop the lane.
 func (s *Store) syncFooter(seg *segmentInfo) {
 	file, err := s.fs.Open(s.pool.path(seg.slot))
 	if err == nil {
 		err = errors.Join(file.Sync(), file.Close())
 	}
 	if err != nil {
-		s.log.Warn("footer not synced; after a power cut the segment may count as damaged", "segment", seg.id, "error", err)
+		s.log.Warn("footer not synced; after a power failure the segment may be reported as damaged", "segment", seg.id, "error", err)
 	}
 }
 
-// fate is what becomes of a log's records in a segment that is freed.
+// fate describes what happens to a log's records when their segment is freed.
 type fate struct {
-	next     int64 // the log has them up to this offset
-	isPacked bool  // otherwise they are dropped
+	next     int64 // end offset of the records that belong to the log
+	isPacked bool  // they are in packs; otherwise they are dropped
 }
 
-// fatesOf returns the fate of each log in a segment. ok is false if some records are needed.
+// fatesOf returns the disposition of each log's records in a segment. ok is false if any of them are still
+// needed.
 func (s *Store) fatesOf(seg *segmentInfo, x segment.Index, may dropRule) (fates map[uint32]fate, ok bool) {
 	fates = map[uint32]fate{}
 	for ref, e := range x {
 		g := s.logByRef(ref)
 		if g == nil || g.Partition().Stream == "" && !g.removed.Load() {
-			return nil, false // the partition of these batches is unknown: opening has logged that
+			return nil, false // these batches belong to an unknown partition, which Open has logged
 		}
 		f := fate{next: g.liveEnd(seg.id, e.Base, e.Next)}
 		if f.next > max(e.Base, g.StartOffset()) {
@@ -401,8 +406,9 @@ func (s *Store) fatesOf(seg *segmentInfo, x segment.Index, may dropRule) (fates 
 	return fates, true
 }
 
-// hidesRecords reports whether a segment has a truncation of records that an older segment still has. Without it, Open
-// would take these for a copy of the records that have their offsets now, once those are repacked.
+// hidesRecords reports whether a segment holds a truncation of records that are still present in an older
+// segment. Without the truncation, Open would mistake them for a copy of the records that now have those
+// offsets, once the latter are repacked.
 func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, fates map[uint32]fate) bool {
 	for ref, e := range x {
 		g := s.logByRef(ref)
@@ -423,16 +429,16 @@ func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, fates map[uint32
 	return false
 }
 
-// BeforeFree makes retention call fn before it moves the start of any log to start. fn may read the log. It must not append
-// or wait for a commit, since a commit may be waiting for the room.
+// BeforeFree registers fn to be called before retention advances any log's start offset to start. fn may read
+// the log. It must not append or wait for a commit, because a commit may itself be waiting for the space.
 func (s *Store) BeforeFree(fn func(log *Log, start int64)) {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
 	s.beforeFree = append(s.beforeFree, fn)
 }
 
-// dropBelow moves the log's start to an offset, and returns the number of undrained records below it. age is that of
-// the newest deleted record. reclaimMu is held.
+// dropBelow advances the log's start offset and returns the number of undrained records dropped as a result.
+// age is the store age of the newest deleted record. reclaimMu must be held.
 func (l *Log) dropBelow(start, age int64) (dropped int64) {
 	for _, fn := range l.store.beforeFree {
 		fn(l, start)

@@ -12,9 +12,9 @@ import (
 
 func (l *lane) name() string { return metadata.Lanes[l.index] }
 
-// roll seals the active segment and begins the next one. Its header page and snapshot are written
-// with the next commit, so roll needs no sync. The footer of the sealed segment is not synced. If a
-// power cut loses it, Open scans that segment. l.work is held.
+// roll seals the active segment and starts the next one. The new header page and snapshot are written with
+// the next commit, so roll itself does not sync. Nor is the sealed segment's footer synced; if it is lost in
+// a power failure, Open scans the segment instead. l.writeMu must be held.
 func (l *lane) roll(d demand) error {
 	slot, err := l.store.takeSlot(l, d)
 	l.noteRoom(d, err)
@@ -47,7 +47,7 @@ func (l *lane) roll(d demand) error {
 	return nil
 }
 
-// openSlot opens the file of a slot for writing, and returns its size. l.work is held.
+// openSlot opens a slot's file for writing and returns it with its size. l.writeMu must be held.
 func (l *lane) openSlot(slot uint32) (vfs.File, int64, error) {
 	file, err := l.store.fs.Open(l.store.pool.path(slot))
 	if err != nil {
@@ -63,9 +63,10 @@ func (l *lane) openSlot(slot uint32) (vfs.File, int64, error) {
 	return file, size, nil
 }
 
-// eraseTornSegment erases the header and the first commit header of a spare slot, if they are of another segment than its
-// footer. A power cut during a roll leaves such a slot. Open reads only the footer, so another segment may have that ID now.
-// A second power cut could remove only the footer, and then two files would have the same segment.
+// eraseTornSegment erases the header and first commit header of a spare slot if they belong to a different
+// segment than its footer does. A power failure during a roll leaves a slot in this state. Because Open reads
+// only the footer, the header's ID may since have been given to another segment. A second power failure could
+// then erase just the footer, leaving two files with the same segment ID.
 func (s *Store) eraseTornSegment(slot uint32, file vfs.File, size int64) error {
 	footerID := s.pool.footerID(slot)
 	if footerID == 0 {
@@ -85,7 +86,7 @@ func (s *Store) eraseTornSegment(slot uint32, file vfs.File, size int64) error {
 	return nil
 }
 
-// seal writes the footer of the active segment and closes its file. l.work is held.
+// seal writes the footer of the active segment and closes its file. l.writeMu must be held.
 func (l *lane) seal() {
 	if l.file == nil {
 		return
@@ -119,22 +120,22 @@ func (l *lane) seal() {
 	retry.Wake(l.store.repacker.due)
 }
 
-// writeFooter writes a segment's footer to the end of its file, which has size bytes. If the file
-// was truncated, there may be no room behind the commits.
+// writeFooter writes a segment's footer at the end of a file of the given size. If the file has been
+// truncated, there may be no space for it after the commits.
 func writeFooter(file vfs.File, f segment.Footer, size int64) (written int64, err error) {
 	b := f.AppendTo(nil)
 	at := size - int64(len(b))
 	if at < int64(f.Used) {
-		return 0, errors.New("the file has no room for the footer")
+		return 0, errors.New("the file has no space for the footer")
 	}
 	_, err = file.WriteAt(b, at)
 	return int64(len(b)), err
 }
 
-// repair makes a latched lane work again. It reads the active segment back from the device, past
-// all caches, and reports confirmed commits that are missing. Then the lane continues in a new
-// segment. Open ignores unconfirmed commits in the old one, because the new
-// segment begins with their sequence numbers. It takes l.work.
+// repair brings a failed lane back into service. It reads the active segment back from the device, bypassing
+// all caches, and reports any acknowledged commits that are missing. The lane then continues in a new
+// segment. Open ignores unacknowledged commits in the old segment, because the new one reuses their sequence
+// numbers. repair acquires l.writeMu.
 func (l *lane) repair() {
 	l.work.Lock()
 	defer l.work.Unlock()
@@ -142,7 +143,7 @@ func (l *lane) repair() {
 		return
 	}
 	if err := l.readBack(); err != nil {
-		l.store.log.Error("journal stays latched: its end can't be read back", "lane", l.name(), "error", err)
+		l.store.log.Error("journal remains failed: its tail can't be read back", "lane", l.name(), "error", err)
 		return
 	}
 	l.begun = false
@@ -152,15 +153,15 @@ func (l *lane) repair() {
 	}
 	l.latched = nil
 	l.isLatched.Store(false)
-	l.store.log.Warn("journal repaired: its end was read back, and the lane continues in a new segment",
+	l.store.log.Warn("journal repaired: its tail was read back, and the lane continues in a new segment",
 		"lane", l.name(), "segment", l.header.ID)
 }
 
-// readBack verifies that the device has every confirmed commit of the active
-// segment. l.work is held.
+// readBack verifies that every acknowledged commit in the active segment is on the device. l.writeMu must be
+// held.
 func (l *lane) readBack() error {
 	if l.file == nil || l.pos == 0 {
-		return nil // nothing was confirmed in this segment
+		return nil // nothing was acknowledged in this segment
 	}
 	f, err := l.store.fs.OpenRead(l.store.pool.path(l.active.slot))
 	if err != nil {
@@ -180,7 +181,7 @@ func (l *lane) readBack() error {
 	}
 	if next != l.seq {
 		l.store.reportDamage(l, &segment.Damage{SegmentID: l.header.ID, From: 0, To: l.pos, FirstSeq: next, LastSeq: l.seq - 1,
-			Cause: errors.New("confirmed commits are not on the device")})
+			Cause: errors.New("acknowledged commits are not on the device")})
 	}
 	return nil
 }

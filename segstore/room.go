@@ -4,24 +4,25 @@ import (
 	"context"
 )
 
-// need is a log's records in a segment, up to an offset.
+// need identifies the records of a log, up to an offset, that may keep a segment from being freed.
 type need struct {
 	log  *Log // nil if the segment is not needed
 	next int64
 }
 
-// isBacklog reports whether the records are of a stream that drains.
+// isBacklog reports whether the records belong to a stream that is drained.
 func (n need) isBacklog() bool { return n.log != nil && !n.log.isLocal.Load() }
 
-// Room returns about how many more bytes the backlog can take: those of free slots, and of segments and packs that may be
-// dropped, less the local reserve. It stops counting above atMost, or when ctx ends. The first call may read many footers.
+// Room estimates how many more bytes of backlog the store can hold: the free slots plus the droppable
+// segments and packs, minus the local reserve. It stops counting once it exceeds atMost or ctx is canceled.
+// The first call may read many footers.
 func (s *Store) Room(ctx context.Context, atMost int64) int64 {
 	free := int64(s.pool.room()-s.reservedSlots()-s.localSlots()-s.pool.extraSlots())*s.cfg.SegmentBytes + s.openRoom.Load()
 	return max(0, free+s.droppableBytes(ctx, atMost-free))
 }
 
-// droppableBytes returns the size of the sealed segments and packs that may be dropped. It stops counting above atMost, or when
-// ctx ends.
+// droppableBytes returns the size of the sealed segments and packs that may be dropped. It stops counting
+// once it exceeds atMost or ctx is canceled.
 func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) {
 	for _, g := range s.Logs() {
 		for _, p := range g.packsIn(allOffsets) {
@@ -44,15 +45,16 @@ func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) 
 	return bytes
 }
 
-// isNeeded reports whether a sealed segment has records that may not be dropped. It keeps the reason, so that it reads the
-// footer again only when that has ended. Tables and pinned logs don't count, since their few records are repacked when room is needed.
+// isNeeded reports whether a sealed segment holds records that may not be dropped. It caches the reason and
+// rereads the footer only when that reason no longer applies. Tables and pinned logs do not count, since
+// their few records are repacked when space is needed.
 func (s *Store) isNeeded(seg *segmentInfo) bool {
 	if n := seg.need.Load(); n != nil && (n.log == nil || s.needs(*n, mayDrop)) {
 		return n.log != nil
 	}
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
-	if s.segment(seg.id) == nil { // it was freed meanwhile
+	if s.segment(seg.id) == nil { // freed in the meantime
 		return false
 	}
 	x, err := s.summary(seg)
@@ -61,7 +63,7 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 	}
 	var found need
 	for ref, e := range x {
-		if found.isBacklog() { // pinnedBytes looks for this reason
+		if found.isBacklog() { // this is the reason that pinnedBytes looks for
 			break
 		}
 		if g := s.logByRef(ref); g != nil && !g.isLiveState() {
@@ -74,7 +76,8 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 	return found.log != nil
 }
 
-// needs reports whether a log still has records of n that are not confirmed, or for which may returns false.
+// needs reports whether the log still holds records in n that are unacknowledged or that the rule does not
+// allow dropping.
 func (s *Store) needs(n need, may dropRule) bool {
 	c, _ := s.Stream(n.log.Partition().Stream)
 	return n.next > n.log.StartOffset() && (n.next > n.log.HighWatermark() || !may(n.log, c, n.next))

@@ -9,7 +9,8 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Room is what the store then takes without further repacking, whichever of its records are drained.
+// Room matches what the store then accepts without further repacking, regardless of which records are
+// drained.
 func TestRoom(t *testing.T) {
 	for name, prepare := range map[string]func(s *Store, old, rare *Log){
 		"none is drained":               func(*Store, *Log, *Log) {},
@@ -42,17 +43,17 @@ func TestRoom(t *testing.T) {
 				write(log(1), 1)
 				write(log(0), 100)
 			}
-			s.Room(t.Context(), math.MaxInt64) // its results are kept, and must not outlast their reasons
+			s.Room(t.Context(), math.MaxInt64) // its results are cached and must be invalidated when their reasons no longer apply
 			prepare(s, log(0), log(1))
-			for s.repackForRoom() { // as the background does within minutes: the rare records keep no segment
+			for s.repackForRoom() { // as background repacking would within minutes, so the rare records pin no segment
 			}
 			s.retain()
 			room := s.Room(t.Context(), math.MaxInt64)
 			if written := write(log(2), math.MaxInt); written > room*11/10 || written < room*9/10 {
-				t.Errorf("the room was %d bytes, and %d were written", room, written)
+				t.Errorf("%d bytes were reported available, but %d were written", room, written)
 			}
 			if room := s.Room(t.Context(), math.MaxInt64); room > SegmentBytesMin/2 {
-				t.Errorf("a full store has room for %d bytes", room)
+				t.Errorf("a full store reports %d bytes available", room)
 			}
 		})
 	}

@@ -29,8 +29,7 @@ func (s *Store) segment(id uint64) *segmentInfo {
 	return s.segments[id]
 }
 
-// segmentFrom returns the oldest live segment of a lane with this ID or a
-// higher one, or nil if there is none.
+// segmentFrom returns the lane's oldest live segment whose ID is at least id, or nil if there is none.
 func (s *Store) segmentFrom(lane uint8, id uint64) *segmentInfo {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -54,8 +53,8 @@ func (s *Store) segmentBefore(seg *segmentInfo) *segmentInfo {
 	return s.segments[ids[i-1]]
 }
 
-// live returns the segments of all lanes for a snapshot, and the newest segment's ID. It includes
-// begun segments, since their first commit may be on flash before the snapshot.
+// live returns the segments of all lanes for use in a snapshot, and the newest segment ID. It includes
+// segments that have only been started, since their first commit may reach the disk before the snapshot does.
 func (s *Store) live() (out []snapSegment, last uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -77,7 +76,7 @@ func (s *Store) lastID() uint64 {
 	return s.newestID
 }
 
-// newSegmentID returns the ID of a new segment in slot.
+// newSegmentID allocates the ID for a new segment in slot.
 func (s *Store) newSegmentID(slot uint32) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

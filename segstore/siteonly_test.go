@@ -8,8 +8,9 @@ import (
 	"cistern/segstore/segment"
 )
 
-// Records that never go to the centre are freed for newer ones, and don't count as dropped. This is also so if the
-// stream became site-only later, or was set aside. Parked records are kept for their leader.
+// Records that are never sent upstream are freed to make space for newer ones and do not count as dropped.
+// This also holds if the stream became site-only later or was orphaned. Parked records are kept for their
+// leader.
 func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 	setSiteOnly := func(c *metadata.StreamConfig) { c.SiteOnly = true }
 	for name, test := range map[string]struct {
@@ -17,13 +18,13 @@ func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 		change func(f *fullStore)
 		full   bool // expected
 	}{
-		"site-only":              {"s", func(f *fullStore) {}, false},
-		"site-only later":        {"s", func(f *fullStore) { f.fill(); f.alter(setSiteOnly); f.reopenLanes() }, false},
-		"refused messages":       {metadata.RefusedStream, func(f *fullStore) {}, false},
-		"set aside":              {"s", func(f *fullStore) { f.setAside() }, false},
-		"parked":                 {metadata.ParkedPrefix + "s", func(f *fullStore) {}, true},
-		"parked, set aside":      {metadata.ParkedPrefix + "s", func(f *fullStore) { f.setAside() }, false},
-		"not site-only any more": {"s", func(f *fullStore) { f.alter(func(c *metadata.StreamConfig) { c.SiteOnly = false }) }, true},
+		"site-only":           {"s", func(f *fullStore) {}, false},
+		"site-only later":     {"s", func(f *fullStore) { f.fill(); f.alter(setSiteOnly); f.reopenLanes() }, false},
+		"rejected messages":   {metadata.RefusedStream, func(f *fullStore) {}, false},
+		"orphaned":            {"s", func(f *fullStore) { f.setAside() }, false},
+		"parked":              {metadata.ParkedPrefix + "s", func(f *fullStore) {}, true},
+		"parked, orphaned":    {metadata.ParkedPrefix + "s", func(f *fullStore) { f.setAside() }, false},
+		"no longer site-only": {"s", func(f *fullStore) { f.alter(func(c *metadata.StreamConfig) { c.SiteOnly = false }) }, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFullStore(t, metadata.Lanes[1:2], 4, 4, segment.PageSize, func(c *metadata.StreamConfig) {
@@ -43,7 +44,7 @@ func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 	}
 }
 
-// alter changes the settings of the stream.
+// alter changes the stream's configuration.
 func (f *fullStore) alter(change func(*metadata.StreamConfig)) {
 	f.t.Helper()
 	c := f.Streams()[0]

@@ -11,18 +11,18 @@ import (
 	"cistern/segstore/segment"
 )
 
-// snapshot is the first frame of every segment: the lane's logs and all small facts. Opening
-// then needs only the last segment and the footers. If they take more than 1/snapshotShare of
-// a segment, each snapshot holds a part, and opening replays the segments with all parts.
+// snapshot is the first frame of every segment. It holds the lane's logs and all state entries, so Open needs
+// only the last segment and the footers. If the contents would exceed 1/snapshotShare of a segment, each
+// snapshot holds one part of them, and Open replays enough segments to cover all parts.
 type snapshot struct {
 	_msgpack   struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	Partitions []snapPartition
 	State      []stateEntry
-	Live       []snapSegment // of all lanes, with those that were begun and not confirmed yet
-	Last       uint64        // the newest segment ID then: older segments that are not in Live have expired
-	Lane       uint8         // index + 1
-	From, To   string        // keys of the part; partitions count with their logKey
-	Version    uint64        // of State at that time: facts from From to To that are missing here had been dropped
+	Live       []snapSegment // across all lanes, including segments started but not yet synced
+	Last       uint64        // newest segment ID at the time; older segments that are not in Live have expired
+	Lane       uint8         // lane index + 1
+	From, To   string        // key range of this part; partitions are keyed by logKey
+	Version    uint64        // State's version at the time; keys in the range that are absent here had been dropped
 }
 
 type snapPartition struct {
@@ -36,17 +36,17 @@ type snapPartition struct {
 	Epochs    []byte // see epochCache.encode
 }
 
-// snapSegment is a live segment. The entry also stands for More other segments, each with the next
-// ID in the next slot.
+// snapSegment is a live segment. It is run-length encoded: More is the number of further segments that follow
+// with consecutive IDs in consecutive slots.
 type snapSegment struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	ID       uint64
 	Slot     uint32
-	Begun    bool // its first commit was not confirmed when the snapshot was taken
+	Begun    bool // its first commit was not yet synced when the snapshot was taken
 	More     uint32
 }
 
-// snapshotShare is the part of a segment that the small facts in a snapshot may take.
+// snapshotShare limits the state entries in a snapshot to 1/snapshotShare of a segment.
 const snapshotShare = 4
 
 func appendSnapshot(dst []byte, s snapshot) ([]byte, error) {
@@ -84,18 +84,20 @@ func parseSnapshot(b []byte) (s snapshot, err error) {
 	return s, nil
 }
 
-// liveMax is the most segments that one entry of a snapshot can stand for.
+// liveMax is the maximum number of segments that one snapSegment can represent.
 const liveMax = 1 << 24
 
-// logKey returns the key for a log's place in a snapshot: logs are sorted among the keys of State.
+// logKey returns the key that determines a log's position in a snapshot. Logs are sorted together with the
+// keys of State.
 func logKey(ref uint32) string { return string(binary.BigEndian.AppendUint32([]byte(logKeys), ref)) }
 
-// snapshot returns the next part of the lane's logs and of all small facts. l.work is held.
+// snapshot returns the next part of the snapshot of the lane's logs and all state entries. l.writeMu must be
+// held.
 func (l *lane) snapshot() snapshot {
 	s := l.store
 	snap := snapshot{Lane: l.index + 1, From: l.nextPart()}
 	room := int(l.header.SizeBytes) / snapshotShare
-	// take reserves room for a fact, and returns whether it is in this part.
+	// take reserves space for an entry and reports whether it belongs in this part.
 	take := func(key string, size int) bool {
 		if key < snap.From || snap.To != "" {
 			return false
@@ -107,13 +109,13 @@ func (l *lane) snapshot() snapshot {
 		return true
 	}
 	snap.Live, snap.Last = s.live()
-	for _, g := range s.logsOf(l) { // their keys come before all others
+	for _, g := range s.logsOf(l) { // their keys sort before all others
 		p := g.position()
 		if take(logKey(p.Ref), 50+len(p.Stream)+len(p.Epochs)) {
 			snap.Partitions = append(snap.Partitions, p)
 		}
 	}
-	entries, version := s.state.all() // last, so that the checkpoints have all batches that were freed
+	entries, version := s.state.all() // read last, so that the checkpoints cover every batch that was freed
 	snap.Version = version
 	for _, e := range entries {
 		if take(e.Key, e.size()) {
@@ -123,10 +125,10 @@ func (l *lane) snapshot() snapshot {
 	return snap
 }
 
-// appendFacts fills the last page of the open commit with changed facts, and returns their keys. Then
-// it lists the live segments, if others have expired since the last snapshot. When the commit is on
-// flash, the slots that were freed up to mark are spare. If no other slot is, the commit gets more pages
-// for that. l.work is held.
+// appendFacts fills the rest of the open commit's last page with dirty state entries and returns their keys.
+// If segments have expired since the last snapshot, it then appends the list of live segments; once the
+// commit is on disk, the slots freed up to mark become spare. If no other slot is spare, the commit is
+// allowed extra pages for this. l.writeMu must be held.
 func (l *lane) appendFacts() (keys []string, mark uint64) {
 	slack := func() int { return int(segment.PageAlign(int64(l.enc.Len()))) - l.enc.Len() }
 	if l.pos > 0 && l.store.pool.isWaiting() {
@@ -134,8 +136,8 @@ func (l *lane) appendFacts() (keys []string, mark uint64) {
 	}
 	mark, useful := l.store.pool.mark()
 	var live []byte
-	if useful && l.pos > 0 { // at 0 there is a snapshot
-		live = l.liveSegments() // before the facts, which count the records that were dropped with other segments
+	if useful && l.pos > 0 { // a commit at position 0 already has a snapshot
+		live = l.liveSegments() // before the state entries, which count the records dropped with the other segments
 	}
 	keys, all := l.store.state.appendDirty(&l.enc, slack())
 	if live == nil || !all || segment.FrameHeaderLen+len(live) > slack() {
@@ -145,13 +147,14 @@ func (l *lane) appendFacts() (keys []string, mark uint64) {
 	return keys, mark
 }
 
-// listLive writes a list of the live segments in a commit of its own, if all free slots wait for that. l.work is held.
+// listLive writes the list of live segments in a commit of its own if all free slots are waiting for it.
+// l.writeMu must be held.
 func (l *lane) listLive() error {
 	isWritable := l.latched == nil && l.file != nil
 	if !isWritable || !l.store.pool.isWaiting() {
 		return nil
 	}
-	if l.pos == 0 { // the segment's snapshot has to come first, and is older than some of the freed slots
+	if l.pos == 0 { // the segment's snapshot must be written first, but it predates some of the freed slots
 		if err := l.commitFacts(&change{}); err != nil || !l.store.pool.isWaiting() {
 			return err
 		}
@@ -166,16 +169,17 @@ func (l *lane) listLive() error {
 	return l.latched
 }
 
-// listLiveInAnyLane calls listLive for each lane, since the one that needs a slot may have no room for the list. No lock is held.
+// listLiveInAnyLane calls listLive on every lane, since the lane that needs a slot may have no space for the
+// list. The caller must not hold any lock.
 func (s *Store) listLiveInAnyLane() {
 	for _, l := range s.lanes {
 		l.work.Lock()
-		l.listLive() // its error latches the lane
+		l.listLive() // an error marks the lane as failed
 		l.work.Unlock()
 	}
 }
 
-// liveSegments returns a snapshot of nothing but the live segments. l.work is held.
+// liveSegments returns a snapshot that contains only the list of live segments. l.writeMu must be held.
 func (l *lane) liveSegments() []byte {
 	snap := snapshot{Lane: l.index + 1, From: logKeys, To: logKeys}
 	snap.Live, snap.Last = l.store.live()
@@ -195,13 +199,13 @@ func (l *Log) position() snapPartition {
 		Start: l.start, End: l.end, Restarts: l.restarts, Epochs: l.epochs.encode()}
 }
 
-// part is the range of keys in the snapshot of a segment.
+// part is the key range covered by a segment's snapshot.
 type part struct {
 	segment  uint64
 	from, to string
 }
 
-// nextPart returns the first key of the next snapshot. l.work is held.
+// nextPart returns the first key of the next snapshot. l.writeMu must be held.
 func (l *lane) nextPart() string {
 	if n := len(l.parts); n > 0 {
 		return l.parts[n-1].to
@@ -209,13 +213,13 @@ func (l *lane) nextPart() string {
 	return ""
 }
 
-// completeFrom returns the index from which on the parts have every key. They are sorted, the oldest first.
-// ok is false if all of them together don't have every key.
+// completeFrom returns the index from which parts, sorted oldest first, cover every key. ok is false if even
+// all of them together do not.
 func completeFrom(parts []part) (from int, ok bool) {
 	round, need := false, ""
 	for i := len(parts) - 1; i >= 0; i-- {
 		p := parts[i]
-		if i == len(parts)-1 || p.to != parts[i+1].from { // the last one, or one behind a gap
+		if i == len(parts)-1 || p.to != parts[i+1].from { // the last part, or one followed by a gap
 			round, need = false, p.to
 		}
 		if round && p.from <= need {
@@ -230,8 +234,8 @@ func completeFrom(parts []part) (from int, ok bool) {
 	return 0, false
 }
 
-// addPart notes that the snapshot of a new segment is on flash, and forgets the parts that
-// are not needed any more. l.work is held.
+// addPart records that a new segment's snapshot is on disk, and forgets the parts that are no longer needed.
+// l.writeMu must be held.
 func (l *lane) addPart(p part) {
 	l.parts = append(l.parts, p)
 	if from, ok := completeFrom(l.parts); ok {
@@ -240,16 +244,15 @@ func (l *lane) addPart(p part) {
 	l.needed.Store(l.parts[0].segment)
 }
 
-// Keys of State that are the store's own begin with a byte that no other has. They come
-// first.
+// The store's own keys in State start with a byte that no other key starts with, and sort first.
 const (
-	logKeys     = "\x00" // and four bytes: not a fact, see logKey
+	logKeys     = "\x00" // + four bytes; not a state entry, see logKey
 	ownKeys     = "\x01"
-	streamKeys  = ownKeys + "stream/"  // and the stream's name: a streamRecord
-	removedKeys = ownKeys + "removed/" // and the number of its first partition: the same
-	damageKeys  = ownKeys + "damage/"  // and lane, segment and position: the place of a loss
-	uncleanKeys = ownKeys + "unclean/" // and a partition's number, or the name of a lane
-	startsKey   = ownKeys + "starts"   // how often the store was opened
+	streamKeys  = ownKeys + "stream/"  // + stream name: a streamRecord
+	removedKeys = ownKeys + "removed/" // + number of the first partition: a removed stream's streamRecord
+	damageKeys  = ownKeys + "damage/"  // + lane, segment and position: the location of a loss
+	uncleanKeys = ownKeys + "unclean/" // + partition number or lane name
+	startsKey   = ownKeys + "starts"   // number of times the store has been opened
 )
 
 func isOwn(key string) bool { return strings.HasPrefix(key, ownKeys) }

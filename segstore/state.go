@@ -13,21 +13,20 @@ import (
 	"cistern/segstore/segment"
 )
 
-// Limits of small facts.
+// Limits on state entries.
 const (
 	StateKeyMax   = 512     // bytes
 	StateValueMax = 8 << 10 // bytes
 	StateKeysMax  = 32 << 10
 )
 
-// State keeps small facts that change often, such as how far a partition was
-// drained. Put writes a fact into the padding of a later commit, so that it costs
-// no additional page or flush. A crash may lose the latest values. PutSync returns when a
-// fact is durable.
+// State is a key-value store for small, frequently changing values, such as how far a partition has been
+// drained. Put writes an entry into the padding of a later commit, so it costs no extra page or flush, but a
+// crash may lose the latest values. PutSync waits until the entry is durable.
 //
-// Every change has a version, which rises as long as the store exists. After a crash
-// there may be several copies of a fact, in segments of several lanes and in their
-// snapshots. The one with the highest version counts.
+// Every change has a version that increases over the lifetime of the store. After a crash, there may be
+// several copies of an entry in the segments and snapshots of different lanes. The copy with the highest
+// version wins.
 type State struct {
 	save func(*change) error // makes a change durable with the next commit
 	log  *slog.Logger
@@ -36,7 +35,7 @@ type State struct {
 	entries map[string]stateEntry
 	dirty   map[string]struct{}
 	version uint64
-	dropped []span // found while the store is opened
+	dropped []span // dropped key ranges found during Open
 }
 
 type stateEntry struct {
@@ -45,10 +44,10 @@ type stateEntry struct {
 	Key      string
 	Value    []byte
 
-	seen uint64 // the version at which it was still known: see forgetDropped
+	seen uint64 // latest version at which the entry was known to exist; see forgetDropped
 }
 
-// span is a range of keys: from From on, and below To unless that is "".
+// span is the range of keys [From, To). If To is "", it has no upper bound.
 type span struct {
 	From, To string
 	Version  uint64
@@ -56,20 +55,20 @@ type span struct {
 
 func (s span) has(key string) bool { return key >= s.From && (s.To == "" || key < s.To) }
 
-// prefixed is the range of the keys that begin with prefix.
+// prefixed returns the range of keys that start with prefix.
 func prefixed(prefix string) span {
 	last := len(prefix) - 1
 	return span{From: prefix, To: prefix[:last] + string(prefix[last]+1)}
 }
 
-// exactly is the range of one key.
+// exactly returns the range that contains only key.
 func exactly(key string) span { return span{From: key, To: key + "\x00"} }
 
 func newState(save func(*change) error, log *slog.Logger) *State {
 	return &State{save: save, log: log, entries: map[string]stateEntry{}, dirty: map[string]struct{}{}}
 }
 
-// Get returns the value of key, or nil if the key does not exist. The caller must not change it.
+// Get returns the value of key, or nil if the key does not exist. The caller must not modify it.
 func (s *State) Get(key string) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,20 +89,21 @@ func (s *State) Keys(prefix string) []string {
 	return keys
 }
 
-// Put sets key; it is durable with one of the next commits, or at Close. A fact
-// beyond the limits is logged and not stored.
+// Put sets key to value. The entry becomes durable with an upcoming commit, or on Close. An entry that
+// exceeds the limits is logged and discarded.
 func (s *State) Put(key string, value []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.set(key, value); err != nil {
-		s.log.Error("a fact is not stored", incident.TaskFailed.Attr(), "error", err)
+		s.log.Error("failed to store a state entry", incident.TaskFailed.Attr(), "error", err)
 		return
 	}
 	s.dirty[key] = struct{}{}
 }
 
-// PutSync sets key and returns when it is durable. After an error Get returns
-// the new value, which may become durable later, or never.
+// PutSync sets key to value and waits until the entry is durable. An entry that exceeds the limits is
+// rejected with an error. If the commit fails, with [ErrClosed], [ErrFull], [ErrLatched] or a file system
+// error, Get still returns the new value, which may or may not become durable later.
 func (s *State) PutSync(key string, value []byte) error {
 	s.mu.Lock()
 	e, err := s.set(key, value)
@@ -114,7 +114,7 @@ func (s *State) PutSync(key string, value []byte) error {
 	return s.save(&change{put: []stateEntry{e}})
 }
 
-// sync returns when the fact of a key is durable as it is now.
+// sync waits until the current value of key is durable.
 func (s *State) sync(key string) error {
 	s.mu.Lock()
 	e := s.entries[key]
@@ -122,7 +122,7 @@ func (s *State) sync(key string) error {
 	return s.save(&change{put: []stateEntry{e}})
 }
 
-// putOwn sets one of the store's own facts. After an error it has its old value.
+// putOwn sets one of the store's own entries. On error, the entry keeps its old value.
 func (s *State) putOwn(key string, value []byte, save func(*change) error) error {
 	s.mu.Lock()
 	before, known := s.entries[key]
@@ -139,8 +139,9 @@ func (s *State) putOwn(key string, value []byte, save func(*change) error) error
 	return err
 }
 
-// Drop removes the facts whose keys begin with prefix, if gone returns true. It returns their number
-// when that is durable.
+// Drop removes the entries whose keys start with prefix and for which gone returns true. It waits until the
+// removal is durable and returns the number of entries. It returns [ErrClosed], [ErrFull], [ErrLatched] or a
+// file system error if the commit fails.
 func (s *State) Drop(prefix string, gone func(key string) bool) (int, error) {
 	c := &change{}
 	for _, key := range s.Keys(prefix) {
@@ -154,7 +155,8 @@ func (s *State) Drop(prefix string, gone func(key string) bool) (int, error) {
 	return len(c.drop), s.save(c)
 }
 
-// remove removes the facts in a range. It returns the span that makes this durable when it is written.
+// remove removes the entries in a key range. It returns the span to write in order to make the removal
+// durable.
 func (s *State) remove(r span) span {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -191,12 +193,12 @@ func (s *State) all() ([]stateEntry, uint64) {
 	return out, s.version
 }
 
-// appendDirty fills up to slack bytes of a commit with changed facts. It returns their keys, which
-// the caller gives to setDirty if the commit fails, and whether no changed fact is left.
+// appendDirty fills up to slack bytes of a commit with dirty entries. It returns their keys, which the caller
+// must pass to setDirty if the commit fails, and whether all dirty entries were included.
 func (s *State) appendDirty(enc *segment.Encoder, slack int) (keys []string, all bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	const missesMax = 16 // facts that don't fit. Thousands may be dirty, and a commit must not pay for all of them.
+	const missesMax = 16 // stop after this many entries don't fit; thousands may be dirty, and a commit can't afford to try them all
 	misses := 0
 	add := func(key string) bool {
 		e := s.entries[key]
@@ -221,8 +223,8 @@ func (s *State) appendDirty(enc *segment.Encoder, slack int) (keys []string, all
 	return keys, len(s.dirty) == 0
 }
 
-// dirtyCheckpoint reports whether key is of a log's start that has to wait for a changed checkpoint, and returns the
-// checkpoint's key. The mutex is held.
+// dirtyCheckpoint reports whether key is a log's start entry that must wait for a dirty checkpoint, and
+// returns the checkpoint's key. s.mu must be held.
 func (s *State) dirtyCheckpoint(key string) (checkpoint string, isDirty bool) {
 	partition, isStart := strings.CutPrefix(key, startFact)
 	if !isStart {
@@ -237,13 +239,13 @@ func (s *State) setDirty(keys []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, key := range keys {
-		if _, known := s.entries[key]; known { // it was not dropped meanwhile
+		if _, known := s.entries[key]; known { // unless it was dropped in the meantime
 			s.dirty[key] = struct{}{}
 		}
 	}
 }
 
-// saved notes that a change is on flash.
+// saved records that a change is on disk.
 func (s *State) saved(c *change) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -254,7 +256,7 @@ func (s *State) saved(c *change) {
 	}
 }
 
-// changed returns a change for each fact that is not durable.
+// changed returns one change for each entry that is not yet durable.
 func (s *State) changed() (all []*change) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

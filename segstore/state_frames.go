@@ -8,14 +8,14 @@ import (
 	"cistern/segstore/segment"
 )
 
-// change has facts that become durable in one commit, or not at all.
+// change is a set of state updates that become durable atomically, in one commit.
 type change struct {
 	put  []stateEntry
 	drop []span
-	err  error // once the commit is done
+	err  error // set once the commit is done
 }
 
-// size returns the bytes that a change takes of a commit.
+// size returns the number of bytes the change occupies in a commit.
 func (c *change) size() (n int) {
 	for _, e := range c.put {
 		n += e.size()
@@ -47,7 +47,7 @@ func appendKey(b []byte, version uint64, key string) []byte {
 	return append(b, key...)
 }
 
-// parseKey splits the payload of a state or drop frame. rest follows the key.
+// parseKey splits the payload of a state or drop frame. rest is what follows the key.
 func parseKey(b []byte) (version uint64, key string, rest []byte, err error) {
 	if len(b) < 10 || len(b)-10 < int(binary.BigEndian.Uint16(b[8:])) {
 		return 0, "", nil, errors.New("state frame is too short")
@@ -56,7 +56,7 @@ func parseKey(b []byte) (version uint64, key string, rest []byte, err error) {
 	return binary.BigEndian.Uint64(b), string(b[10:n]), b[n:], nil
 }
 
-// loadFrame loads a state or drop frame that was found on flash.
+// loadFrame loads a state or drop frame read from disk.
 func (s *State) loadFrame(f segment.Frame) error {
 	version, key, rest, err := parseKey(f.Payload)
 	switch {
@@ -71,8 +71,8 @@ func (s *State) loadFrame(f segment.Frame) error {
 	return nil
 }
 
-// load adds a copy of a fact that was found on flash. Copies come in any order. At the version seen the
-// fact had not been dropped.
+// load adds a copy of an entry read from disk. Copies may arrive in any order. seen is a version at which the
+// entry had not yet been dropped.
 func (s *State) load(e stateEntry, seen uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -83,7 +83,7 @@ func (s *State) load(e stateEntry, seen uint64) {
 	}
 }
 
-// loadPart loads a snapshot: it has all facts between its first and last key.
+// loadPart loads a snapshot, which holds every entry in its key range.
 func (s *State) loadPart(snap *snapshot) {
 	for _, e := range snap.State {
 		s.load(e, max(e.Version, snap.Version))
@@ -94,8 +94,8 @@ func (s *State) loadPart(snap *snapshot) {
 	s.dropped = append(s.dropped, span{snap.From, snap.To, snap.Version})
 }
 
-// forgetDropped is called when all copies of facts were loaded. It forgets a fact if a drop frame names
-// it, or if a later snapshot of the same keys does not have it.
+// forgetDropped is called after all copies of all entries have been loaded. It removes each entry that is
+// covered by a drop frame or is absent from a later snapshot of its key range.
 func (s *State) forgetDropped() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -6,16 +6,16 @@ import (
 	"time"
 )
 
-// counters begin at 0 when the process starts.
+// counters start at 0 when the process starts.
 type counters struct {
 	commits       atomic.Int64
 	bytesWritten  atomic.Int64
 	repackWritten atomic.Int64
-	repacked      atomic.Int64 // segments
+	repacked      atomic.Int64 // number of segments
 	batches       atomic.Int64
 	latched       atomic.Int64
 	damaged       atomic.Int64
-	committedAt   atomic.Int64 // age of the store at the last commit, in ms
+	committedAt   atomic.Int64 // store age at the last commit, in ms
 }
 
 func (c *counters) committed(bytes, batches int) {
@@ -24,45 +24,46 @@ func (c *counters) committed(bytes, batches int) {
 	c.batches.Add(int64(batches))
 }
 
-// Stats has counters since the process started, and the space that the store uses.
-// `cistern status --json` shows them.
+// Stats holds counters since the process started and the store's space usage. It is shown by `cistern status
+// --json`.
 type Stats struct {
 	Commits      int64 `json:"commits"`       // one write and one flush each
-	BytesWritten int64 `json:"written_bytes"` // whole pages, with the footers of segments and packed files, without the zeros that prepare a segment file
+	BytesWritten int64 `json:"written_bytes"` // whole pages, including segment footers and packed files, but not the zeros that initialize a segment file
 	Batches      int64 `json:"batches"`
 	Latches      int64 `json:"latches"` // failed writes or syncs
-	Damaged      int64 `json:"damaged"` // ranges of commits that were confirmed and that flash has lost
+	Damaged      int64 `json:"damaged"` // ranges of acknowledged commits that the disk has lost
 
 	PackedFiles      int    `json:"packed_files"`
-	PackedBytes      int64  `json:"packed_bytes"`           // on disk; a part of used_bytes
-	RepackWritten    int64  `json:"repack_written_bytes"`   // a part of written_bytes
-	RepackedSegments int64  `json:"repacked_segments"`      // that were freed because packed files have their records
-	RepackError      string `json:"repack_error,omitempty"` // why repacking fails; the backlog takes much more space meanwhile
+	PackedBytes      int64  `json:"packed_bytes"`           // size on disk; included in used_bytes
+	RepackWritten    int64  `json:"repack_written_bytes"`   // included in written_bytes
+	RepackedSegments int64  `json:"repacked_segments"`      // segments freed because their records are in packed files
+	RepackError      string `json:"repack_error,omitempty"` // why repacking is failing; until it works, the backlog takes much more space
 
-	Patches        int   `json:"patches"`         // packed files with records that flash lost here, and that were fetched from another replica; until they are merged
-	PatchedRecords int64 `json:"patched_records"` // without those that their logs no longer have
+	Patches        int   `json:"patches"`         // not yet merged packed files with records lost locally and fetched from another replica
+	PatchedRecords int64 `json:"patched_records"` // excludes records that are no longer in their logs
 	PatchedBytes   int64 `json:"patched_bytes"`
 
 	UsedBytes  int64  `json:"used_bytes"`
-	TotalBytes int64  `json:"total_bytes"` // with segments that are ready for use
-	MaxBytes   int64  `json:"max_bytes"`   // limit of total_bytes
+	TotalBytes int64  `json:"total_bytes"` // includes spare segments
+	MaxBytes   int64  `json:"max_bytes"`   // limit on total_bytes
 	Segments   int    `json:"segments"`    // in use
-	Latched    bool   `json:"latched"`     // a lane has stopped after a failed write or sync, and confirms nothing
+	Latched    bool   `json:"latched"`     // a lane has stopped after a failed write or sync and is not acknowledging anything
 	LatchCause string `json:"latch_cause,omitempty"`
 	Full       bool   `json:"full"` // a lane has no space for records
 
-	Unreadable []string `json:"unreadable,omitempty"` // the first ranges of records that the disk fails to read, with the error
+	Unreadable []string `json:"unreadable,omitempty"` // the first few ranges of records that the disk cannot read, each with its error
 
-	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane
+	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush in the slowest lane
 }
 
-// WritesFail reports whether a lane has stopped after a write error, or its last commit has failed. If the disk can still be read,
-// the lane stops only for a moment.
+// WritesFail reports whether a lane has stopped after a write error or its last commit failed. Both are
+// checked because a lane stops only briefly if the disk is still readable.
 func (s *Store) WritesFail() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.isLatched.Load() || l.flushes.Fails() })
 }
 
-// PendingFlush returns for how long the oldest running flush has not ended, or 0 if none runs. It never waits.
+// PendingFlush returns how long the oldest flush in progress has been running, or 0 if there is none. It
+// never blocks.
 func (s *Store) PendingFlush() (longest time.Duration) {
 	for _, l := range s.lanes {
 		longest = max(longest, l.flushes.Pending())
@@ -70,10 +71,10 @@ func (s *Store) PendingFlush() (longest time.Duration) {
 	return longest
 }
 
-// IsFull reports whether a lane has no space for the backlog. Unlike Stats, it never waits.
+// IsFull reports whether any lane has no space for the backlog. Unlike Stats, it never blocks.
 func (s *Store) IsFull() bool { return s.FullLanes() != 0 }
 
-// FullLanes is like IsFull for each lane: bit i is set if the lane metadata.Lanes[i] is full.
+// FullLanes is like IsFull, but per lane: bit i is set if lane metadata.Lanes[i] is full.
 func (s *Store) FullLanes() (bits uint8) {
 	for _, l := range s.lanes {
 		if l.isFullFor(forBacklog) {
@@ -83,8 +84,8 @@ func (s *Store) FullLanes() (bits uint8) {
 	return bits
 }
 
-// FlushStalls reports whether the card stalls or fails during a flush, or did so in the last two minutes. See
-// flushtime.Meter.Stalls.
+// FlushStalls reports whether the disk is stalling or failing during flushes, or has done so in the last two
+// minutes. See flushtime.Meter.Stalls.
 func (s *Store) FlushStalls() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushes.Stalls() })
 }
@@ -92,7 +93,7 @@ func (s *Store) FlushStalls() bool {
 // IsIdle reports whether the store has had no commit for a second.
 func (s *Store) IsIdle() bool { return s.since(s.stats.committedAt.Load()) > time.Second }
 
-// Stats returns the current values.
+// Stats returns the store's current statistics.
 func (s *Store) Stats() Stats {
 	total, spareBytes, _ := s.pool.usage()
 	s.mu.RLock()

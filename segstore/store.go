@@ -26,36 +26,36 @@ const (
 	SegmentBytesDefault = 4 << 20
 	SegmentBytesMin     = 64 << 10
 	SegmentBytesMax     = 64 << 20
-	PartitionsMax       = 4096 // of all streams: each has its small facts in every snapshot
-	SpareSegments       = 3    // at least, zeroed in advance: for the next segment, and for facts and repacking if the file system fills up
+	PartitionsMax       = 4096 // across all streams; each partition has state entries in every snapshot
+	SpareSegments       = 3    // minimum zeroed in advance: for the next segment, and for state entries and repacking if the file system fills up
 	maxBytesShare       = 0.8
 )
 
-// Config has the folder of a store, and its limits.
+// Config specifies a store's directory and limits.
 type Config struct {
 	Dir          string
-	MaxBytes     int64 // of all segments and packed files; 0: 80 % of the free room in the file system
-	SegmentBytes int64 // of one segment; 0: SegmentBytesDefault
+	MaxBytes     int64 // total size of segments and packed files; 0 means 80% of the file system's free space
+	SegmentBytes int64 // size of one segment; 0 means SegmentBytesDefault
 	Logger       *slog.Logger
-	Version      string // of this program, for the FormatError of other versions; "" keeps the stored one
+	Version      string // version of this binary, which other versions report in FormatError; "" keeps the stored one
 
-	// For tests: a file system and clocks that misbehave.
+	// FS and Clock let tests inject a faulty file system and clocks.
 	FS    vfs.FS
 	Clock Clock
 }
 
-// Clock has the store's clocks. The order of records never depends on them.
+// Clock provides the store's clocks. The order of records never depends on them.
 type Clock struct {
 	Wall func() time.Time
-	Mono func() time.Duration // since any fixed moment
-	// Sleep makes the pauses while a spare segment is zeroed, and those of repacking.
+	Mono func() time.Duration // time since an arbitrary fixed point
+	// Sleep implements the pauses taken while zeroing a spare segment and while repacking.
 	Sleep func(time.Duration)
 }
 
-// Store has the records and small facts of a gateway. Each lane has a journal, each partition a
-// Log. The segments of all journals come from one pool.
+// Store holds a gateway's records and state entries. Each lane has a journal and each partition has a [Log].
+// All journals draw their segments from one pool.
 //
-// Each lane has a committer goroutine, started by Open and ended by Close. Run zeroes spare
+// Each lane has a committer goroutine, which is started by Open and stopped by Close. Run zeroes spare
 // segments, repacks, applies retention and repairs failed lanes. All other methods run on the caller's
 // goroutine.
 type Store struct {
@@ -70,31 +70,31 @@ type Store struct {
 	lanes  []*lane
 	opened OpenReport
 
-	indexes     *lruCache[uint64, segment.Index] // of sealed segments, by ID
+	indexes     *lruCache[uint64, segment.Index] // indexes of sealed segments, by ID
 	packIndexes *lruCache[*pack, []packed.Block]
 	codec       packed.Codec
 	blocks      *lruCache[blockKey, []byte] // decompressed
 
 	incarnation        uint64
-	witness            *witness    // as Open found it
-	witnessMissing     bool        // Open found segments and no witness
-	lostLogs           []logEnd    // in the witness, but not in the journal: see claimLostLog
-	lostBytesMax       int64       // upper limit for the size of these logs
-	isCrowded          bool        // other files have taken so much space that the default limit is the size that Open found
-	loaded             bool        // State is complete
-	foundPacks         []foundPack // while the store is opened
-	hasUnreadablePacks bool        // a later start may be able to read them, so no cut may be forgotten
-	onLoaded           []func()    // store damage that was found before State was complete
-	ageBase            int64       // ms, at monoBase
+	witness            *witness    // as read by Open
+	witnessMissing     bool        // Open found segments but no manifest
+	lostLogs           []logEnd    // logs that are in the manifest but not in the journal; see claimLostLog
+	lostBytesMax       int64       // upper bound on the size of those logs
+	isCrowded          bool        // other files use so much space that the default limit is the size Open found
+	loaded             bool        // State has been fully loaded
+	foundPacks         []foundPack // only set during Open
+	hasUnreadablePacks bool        // a later Open may be able to read them, so all cuts must be kept
+	onLoaded           []func()    // callbacks that store damage found before State was loaded
+	ageBase            int64       // store age at monoBase, in ms
 	monoBase           time.Duration
 
-	changing   sync.Mutex  // one change of streams at a time
-	witnessDue atomic.Bool // a stream, a leader epoch or a segment is newer than the witness
+	changing   sync.Mutex  // serializes changes to streams
+	witnessDue atomic.Bool // a stream, leader epoch or segment is newer than the manifest
 
-	writer         string     // see witness.Writer
-	witnessMu      sync.Mutex // guards the following, and is held while the witness is written
-	witnessHalf    int64      // size of each half of its file, 0 if there is no file yet
-	witnessNumber  uint64     // of the last one written
+	writer         string     // see manifest.Writer
+	witnessMu      sync.Mutex // guards the following fields; held while writing the manifest
+	witnessHalf    int64      // size of each half of the file; 0 if there is no file yet
+	witnessNumber  uint64     // number of the last manifest written
 	witnessedBytes int64      // stats.bytesWritten at that time
 
 	mu            sync.RWMutex
@@ -103,52 +103,52 @@ type Store struct {
 	refs          map[uint32]*Log // by number
 	nextRef       uint32
 	segments      map[uint64]*segmentInfo // sealed and active, by segment ID
-	order         [][]uint64              // by lane, oldest first
-	begunSegments map[uint64]uint32       // segment ID → slot, until the first commit is on flash
-	newestID      uint64                  // of all segments
+	order         [][]uint64              // segment IDs by lane, oldest first
+	begunSegments map[uint64]uint32       // segment ID → slot, until the first commit is on disk
+	newestID      uint64                  // highest segment ID
 
-	reclaimMu   sync.Mutex   // held while segments and packs are freed
-	reclaimLast atomic.Int64 // Clock.Mono of the last search for room
+	reclaimMu   sync.Mutex   // held while freeing segments and packs
+	reclaimLast atomic.Int64 // Clock.Mono time of the last search for space
 
-	beforeFree []func(*Log, int64) // see BeforeFree; reclaimMu guards it
+	beforeFree []func(*Log, int64) // see BeforeFree; guarded by reclaimMu
 
-	reclaim  chan struct{} // wakes Run, which may find segments to free
+	reclaim  chan struct{} // wakes Run to look for segments to free
 	closing  atomic.Bool
-	openRoom atomic.Int64 // bytes behind the last commit, in its segment
+	openRoom atomic.Int64 // bytes remaining in the segment of the last commit
 	stats    counters
 	repacker repacker
 	inMemory memoryPatches
 	usageMu  sync.Mutex // held by Usage
-	added    float64    // see Usage.AddedBytes; usageMu guards it
+	added    float64    // see Usage.AddedBytes; guarded by usageMu
 	pacer    pacer
 
 	readFailures readFailures
 
 	alone     atomic.Bool       // see SetWithoutReplicas
-	lossesMu  sync.Mutex        // held while Losses are changed
-	lossesNew atomic.Bool       // some Losses are not durable yet
-	limiter   *retry.LogLimiter // a disk that lost one range may have lost a thousand; the status lists them
+	lossesMu  sync.Mutex        // held while modifying Losses
+	lossesNew atomic.Bool       // some Losses are not yet durable
+	limiter   *retry.LogLimiter // a disk that lost one range may have lost a thousand; the status lists them all
 }
 
-// segmentInfo describes a live segment. It has a few dozen bytes, so
-// that a large backlog takes little memory.
+// segmentInfo describes a live segment. It is only a few dozen bytes, so that a large backlog needs little
+// memory.
 type segmentInfo struct {
 	id       uint64
 	slot     uint32
 	lane     uint8
-	size     int64 // of the file
+	size     int64 // file size
 	firstSeq uint64
 
-	// Of the last commit. Until sealed is set, only the lane reads them.
+	// These describe the last commit. Until sealed is set, only the lane may read them.
 	lastSeq uint64
-	age     int64 // ms
+	age     int64 // store age, in ms
 	sealed  atomic.Bool
 
-	need atomic.Pointer[need] // see isNeeded; nil if it is not known
+	need atomic.Pointer[need] // see isNeeded; nil if unknown
 
-	// Store.reclaimMu guards these: see markPacked.
-	packedLogs  []uint32      // the logs whose records here were repacked
-	packedAt    time.Duration // Clock.Mono, when the last of them was added
+	// Guarded by Store.reclaimMu; see markPacked.
+	packedLogs  []uint32      // logs whose records in this segment have been repacked
+	packedAt    time.Duration // Clock.Mono time when the last of them was added
 	isAllPacked bool          // the records of all other logs have expired
 
 	repack repackState
@@ -156,11 +156,11 @@ type segmentInfo struct {
 
 func (c *Config) setDefaults() error {
 	if c.Dir == "" {
-		return errors.New("store: no folder was named")
+		return errors.New("store: no directory specified")
 	}
 	c.SegmentBytes = cmp.Or(c.SegmentBytes, SegmentBytesDefault)
 	if c.SegmentBytes < SegmentBytesMin || c.SegmentBytes > SegmentBytesMax || c.SegmentBytes%segment.PageSize != 0 {
-		return fmt.Errorf("store: the size of segments is %d, allowed are multiples of %d from %d to %d",
+		return fmt.Errorf("store: segment size is %d, but must be a multiple of %d from %d to %d",
 			c.SegmentBytes, segment.PageSize, SegmentBytesMin, SegmentBytesMax)
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
@@ -180,8 +180,9 @@ func (c *Config) setDefaults() error {
 
 func (c *Config) segmentDir() string { return filepath.Join(c.Dir, "segments") }
 
-// maxBytes returns the limit for the size of all segments. own is their present size. If no limit is
-// configured, it is a share of the free space and of own, but at least own: the local reserve is a part of that.
+// maxBytes returns the limit on the total size of the segments, given their current size own. If no limit is
+// configured, it is a fraction of the free space plus own, but never less than own, which includes the local
+// reserve.
 func (s *Store) maxBytes(own int64) (int64, error) {
 	if s.cfg.MaxBytes > 0 {
 		return s.cfg.MaxBytes, nil
@@ -195,20 +196,22 @@ func (s *Store) maxBytes(own int64) (int64, error) {
 	return max(share, own), nil
 }
 
-// age returns how long the store has been open in total, in ms. Retention
-// uses it, so that no jump of the wall clock ever deletes a record.
+// age returns the total time the store has been open, in ms. Retention uses it instead of the wall clock so
+// that a clock jump can never delete records.
 func (s *Store) age() int64 {
 	return s.ageBase + (s.cfg.Clock.Mono() - s.monoBase).Milliseconds()
 }
 
-// since returns how long the store has been open since it had that age.
+// since returns how long the store has been open since it had the given age.
 func (s *Store) since(age int64) time.Duration { return time.Duration(s.age()-age) * time.Millisecond }
 
-// ID returns the store's ID, which never changes. Incarnation returns a number that rises with every Open.
+// ID returns the store's ID, which never changes.
 func (s *Store) ID() segment.StoreID { return s.id }
+
+// Incarnation returns a number that increases with every Open.
 func (s *Store) Incarnation() uint64 { return s.incarnation }
 
-// State returns the small facts.
+// State returns the store's state entries.
 func (s *Store) State() *State { return s.state }
 
 // Log returns the log of a partition, or nil if the store has no such log.
@@ -232,43 +235,43 @@ func (s *Store) Stream(name string) (metadata.StreamConfig, bool) {
 	return c, ok
 }
 
-// Streams returns all streams, by name.
+// Streams returns all streams, sorted by name.
 func (s *Store) Streams() []metadata.StreamConfig {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return slices.SortedFunc(maps.Values(s.streams), func(a, b metadata.StreamConfig) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-// Logs returns the logs of all partitions, by stream and partition.
+// Logs returns the logs of all partitions, sorted by stream and partition.
 func (s *Store) Logs() []*Log {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return slices.SortedFunc(maps.Values(s.logs), func(a, b *Log) int { return a.Partition().Compare(b.Partition()) })
 }
 
-// Run zeroes spare segments, repacks, applies retention and repairs failed lanes, until ctx
-// ends.
+// Run zeroes spare segments, repacks, applies retention and repairs failed lanes until ctx is canceled. It
+// always returns nil; failures are logged and retried.
 func (s *Store) Run(ctx context.Context) error {
 	var background sync.WaitGroup
 	defer background.Wait()
 	background.Go(func() { s.repackInBackground(ctx) })
-	background.Go(func() { // not in the loop below, which a bad sector would hold up
+	background.Go(func() { // runs separately so that a bad sector cannot stall the loop below
 		for retry.Sleep(ctx, retentionInterval) == nil {
 			s.recheckUnreadable()
 		}
 	})
 	tick := retry.NewTicker(retentionInterval)
 	defer tick.Stop()
-	failing := false // the last search for losses ended with an error
+	failing := false // the last search for losses failed
 	for {
-		s.updateWitness() // first: refill takes seconds on slow cards
+		s.updateWitness() // first, because refill takes seconds on slow SD cards
 		s.pool.refill(ctx, s.spareSlots())
 		for _, l := range s.lanes {
 			l.repair()
 		}
 		err := s.findLosses()
-		if err != nil && !failing { // the search is repeated every few seconds, the warning is not
-			s.log.Warn("the search for lost records failed; it is repeated", "error", err)
+		if err != nil && !failing { // the search is retried every few seconds, but warn only once
+			s.log.Warn("the search for lost records failed and will be retried", "error", err)
 		}
 		failing = err != nil
 		s.retain()
@@ -283,11 +286,12 @@ func (s *Store) Run(ctx context.Context) error {
 	}
 }
 
-// wake makes Run begin its next round at once.
+// wake makes Run start its next iteration immediately.
 func (s *Store) wake() { retry.Wake(s.reclaim) }
 
-// Close commits the queued groups, saves the small facts and unlocks the
-// folder. Appends after it fail with ErrClosed.
+// Close commits the queued groups, saves the state entries and unlocks the directory. Subsequent appends fail
+// with [ErrClosed]. Close returns any error from [Store.SaveFacts] or from writing the manifest; the store is
+// closed regardless.
 func (s *Store) Close() error {
 	if s.closing.Swap(true) {
 		return nil
@@ -295,15 +299,15 @@ func (s *Store) Close() error {
 	for _, l := range s.lanes {
 		l.stop()
 	}
-	s.repacker.acquire() // a pack that is being written is given up first
+	s.repacker.acquire() // wait for any pack being written to be abandoned
 	s.repacker.release()
 	err := errors.Join(s.SaveFacts(), s.writeWitness(true))
 	s.closeFiles()
 	return err
 }
 
-// factsLane returns the lane for facts that belong to no stream: if possible one that is in use
-// and not latched.
+// factsLane returns the lane for state entries that belong to no stream, preferring one that is in use and
+// has not failed.
 func (s *Store) factsLane() *lane {
 	home := s.lanes[factsLaneDefault]
 	for _, l := range s.lanes {
@@ -315,9 +319,10 @@ func (s *Store) factsLane() *lane {
 	return home
 }
 
-const factsLaneDefault = 1 // normal
+const factsLaneDefault = 1 // the "normal" lane
 
-// SaveFacts makes all small facts durable, with one commit.
+// SaveFacts makes all state entries durable in one commit. It returns [ErrFull], [ErrLatched] or a file
+// system error if the commit fails.
 func (s *Store) SaveFacts() error {
 	changes := s.state.changed()
 	if len(changes) == 0 {

@@ -54,7 +54,7 @@ func TestInspectAndVerify(t *testing.T) {
 	n, err := Inspect(cfg.Dir)
 	await.NoError(t, err)
 	if _, err := n.Verify(func(int) {}); !errors.Is(err, ErrInUse) {
-		t.Errorf("check beside a running store: %v, want ErrInUse", err)
+		t.Errorf("check while the store is open: %v, want ErrInUse", err)
 	}
 	s.Close()
 	if n, err = Inspect(cfg.Dir); err != nil {
@@ -99,8 +99,8 @@ func TestStateSurvives(t *testing.T) {
 	}
 }
 
-// Dropped facts stay dropped after a restart. A new fact with the key of a dropped one counts, although
-// the journal still has copies of the old one.
+// Dropped entries stay dropped after a restart. A new entry with the same key takes effect even though the
+// journal still has copies of the old one.
 func TestStateDrop(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 	s := openWithStream(t, cfg, 1)
@@ -118,7 +118,7 @@ func TestStateDrop(t *testing.T) {
 		t.Errorf("keys: got %q, want n/1 to n/4", got)
 	}
 	if n, err := s.State().Drop("n/", func(key string) bool { return key != "n/3" }); n != 3 || err != nil {
-		t.Fatalf("Drop: got %d, %v, want 3 facts", n, err)
+		t.Fatalf("Drop: got %d, %v, want 3 entries", n, err)
 	}
 	s.State().setDirty([]string{"n/4"}) // as after a failed commit
 	commit()
@@ -135,8 +135,8 @@ func TestStateDrop(t *testing.T) {
 	}
 }
 
-// While the store is opened, copies of facts are loaded in any order. The newest copy counts, and dropped facts
-// stay dropped.
+// Open loads copies of state entries in arbitrary order. The newest copy wins, and dropped entries stay
+// dropped.
 func TestStateLoadOrder(t *testing.T) {
 	found := newState(nil, nil)
 	for _, e := range []stateEntry{{Version: 3, Key: "n/1"}, {Version: 9, Key: "n/2"}, {Version: 7, Key: "n/3"}, {Version: 7, Key: "m"}} {
@@ -195,8 +195,8 @@ func TestTruncate(t *testing.T) {
 	check()
 }
 
-// A follower truncates all batches of a leader epoch, and continues with batches of an
-// older one. The truncated epoch stays unknown, also after restarts.
+// A follower truncates all batches of a leader epoch and continues with batches from an older one. The
+// truncated epoch must stay unknown, even after restarts.
 func TestEpochsAfterTruncation(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 	s := openWithStream(t, cfg, 1)
@@ -263,7 +263,7 @@ func TestVerbatimAndEpochs(t *testing.T) {
 	}
 }
 
-// The active segment has more batches of a log than a reader copies at once.
+// The active segment holds more batches of one log than a reader copies at a time.
 func TestReadLongActiveRun(t *testing.T) {
 	s := openWithStream(t, crashConfig(vfstest.NewPowerCut()), 1)
 	defer s.Close()

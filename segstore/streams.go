@@ -9,26 +9,26 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// streamRecord is a stream as stored in State.
+// streamRecord is the form in which a stream is stored in State.
 type streamRecord struct {
 	Config metadata.StreamConfig
-	Refs   []uint32 // the logs' numbers, by partition
+	Refs   []uint32 // log numbers, indexed by partition
 
-	// Removed is 0 unless the stream was removed. Then only segments with lower IDs may have
-	// batches of its partitions.
+	// Removed is 0 unless the stream has been removed, in which case only segments with lower IDs can hold
+	// its batches.
 	Removed uint64 `msgpack:",omitempty"`
 }
 
 func (r *streamRecord) key() string {
 	if r.Removed > 0 {
-		return removedKeys + fmt.Sprint(r.Refs[0]) // the name may be in use again, the number is not
+		return removedKeys + fmt.Sprint(r.Refs[0]) // the name may be reused, but the number is not
 	}
 	return streamKeys + r.Config.Name
 }
 
 func (r *streamRecord) encode() []byte {
 	b, err := msgpack.Marshal(r)
-	if err != nil { // plain fields of structs we own
+	if err != nil { // cannot happen: these are plain fields of our own structs
 		panic("encoding a stream: " + err.Error())
 	}
 	return b
@@ -36,7 +36,7 @@ func (r *streamRecord) encode() []byte {
 
 func (r *streamRecord) lane() uint8 { return uint8(slices.Index(metadata.Lanes, r.Config.Lane)) }
 
-// eachStream calls fn with every stream that State has, the removed ones too.
+// eachStream calls fn for every stream in State, including removed ones.
 func (s *Store) eachStream(fn func(*streamRecord)) error {
 	for _, key := range append(s.state.Keys(streamKeys), s.state.Keys(removedKeys)...) {
 		rec := streamRecord{}
@@ -52,9 +52,11 @@ func (s *Store) eachStream(fn func(*streamRecord)) error {
 	return nil
 }
 
-// PutStream makes a stream or changes its configuration. Partitions can be
-// added. Fewer partitions or another lane are refused, since stored records could not be
-// read any more.
+// PutStream creates a stream or updates its configuration. Partitions can be added. Removing partitions or
+// changing the lane is rejected, because stored records would become unreadable.
+//
+// It returns a descriptive error if the configuration is invalid or exceeds a limit, and [ErrClosed],
+// [ErrFull], [ErrLatched] or a file system error if the commit fails.
 func (s *Store) PutStream(c metadata.StreamConfig) error {
 	if err := c.Validate(); err != nil {
 		return err
@@ -68,7 +70,7 @@ func (s *Store) PutStream(c metadata.StreamConfig) error {
 	if err != nil {
 		return err
 	}
-	// The record goes to the stream's own lane, so that names are lost only with the records.
+	// Write the record to the stream's own lane, so that its name can only be lost along with its records.
 	if err := s.state.putOwn(rec.key(), rec.encode(), s.lanes[rec.lane()].save); err != nil {
 		return fmt.Errorf("stream %q: %w", c.Name, err)
 	}
@@ -82,21 +84,21 @@ func (s *Store) PutStream(c metadata.StreamConfig) error {
 	return nil
 }
 
-// planStream returns the new record of a stream, or an error if the change is not allowed.
+// planStream returns the new record for a stream, or an error if the change is not allowed.
 func (s *Store) planStream(c metadata.StreamConfig) (*streamRecord, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old, known := s.streams[c.Name]
 	switch {
 	case known && c.Partitions < old.Partitions:
-		return nil, fmt.Errorf("stream %q has %d partitions here and can't have fewer: keep partitions = %[2]d in its [[stream]], or give the records a stream of another name", c.Name, old.Partitions)
+		return nil, fmt.Errorf("stream %q has %d partitions here and can't have fewer: keep partitions = %[2]d in its [[stream]], or route the records to a stream with a different name", c.Name, old.Partitions)
 	case known && c.Lane != old.Lane:
 		return nil, fmt.Errorf("stream %q: it is in lane %q and can't move to %q; create a stream with another name in the new lane", c.Name, old.Lane, c.Lane)
 	case !known && s.countLike(c.Name) >= metadata.StreamsMax:
-		return nil, fmt.Errorf("stream %q: there are %d streams, more are not allowed", c.Name, metadata.StreamsMax)
+		return nil, fmt.Errorf("stream %q: the limit of %d streams has been reached", c.Name, metadata.StreamsMax)
 	}
 	if total := len(s.logs) + int(c.Partitions-old.Partitions); total > PartitionsMax {
-		return nil, fmt.Errorf("stream %q: all streams together would have %d partitions, at most %d are allowed", c.Name, total, PartitionsMax)
+		return nil, fmt.Errorf("stream %q: there would be %d partitions in total, but at most %d are allowed", c.Name, total, PartitionsMax)
 	}
 	rec := &streamRecord{Config: c}
 	for p := range c.Partitions {
@@ -105,13 +107,13 @@ func (s *Store) planStream(c metadata.StreamConfig) (*streamRecord, error) {
 			continue
 		}
 		rec.Refs = append(rec.Refs, s.nextRef)
-		s.nextRef++ // also after an error, since the number may already be on flash
+		s.nextRef++ // even if the change later fails, since the number may already be on disk
 	}
 	return rec, nil
 }
 
-// countLike counts the reserved streams if name is reserved, and the others if not. The limit
-// applies to each kind, since every stream may have a reserved one beside it.
+// countLike counts the reserved streams if name is reserved, and the unreserved streams otherwise. The limit
+// applies to each kind separately, since every stream may have a reserved companion.
 func (s *Store) countLike(name string) (n int) {
 	for other := range s.streams {
 		if metadata.IsReserved(other) == metadata.IsReserved(name) {
@@ -121,8 +123,8 @@ func (s *Store) countLike(name string) (n int) {
 	return n
 }
 
-// bindStream gives the logs of a stream their names, and makes missing logs. The logs of a removed
-// stream have no name. Open needs them to find the lane of old batches.
+// bindStream names the logs of a stream, creating any that are missing. The logs of a removed stream stay
+// unnamed, but Open needs them to find the lane of old batches.
 func (s *Store) bindStream(rec *streamRecord) {
 	if rec.Removed == 0 {
 		s.streams[rec.Config.Name] = rec.Config
@@ -142,13 +144,13 @@ func (s *Store) bindStream(rec *streamRecord) {
 	}
 }
 
-// isSiteOnly reports whether only retention keeps a stream's records. Parked records are kept until their leader has
-// them, and those of tables until Release, unless the stream was set aside.
+// isSiteOnly reports whether a stream's records are kept by retention alone. By contrast, parked records are
+// kept until their leader has them and table records until Release, unless the stream has been orphaned.
 func isSiteOnly(c *metadata.StreamConfig) bool {
 	return !c.Drains() && (!metadata.IsReserved(c.Name) || metadata.IsOfGateway(c.Name))
 }
 
-// logOf returns the log with a number. If there is none, it makes one without a name.
+// logOf returns the log with the given number, creating an unnamed one if necessary.
 func (s *Store) logOf(ref uint32, lane uint8) *Log {
 	if g := s.refs[ref]; g != nil {
 		return g
@@ -160,7 +162,7 @@ func (s *Store) logOf(ref uint32, lane uint8) *Log {
 	return g
 }
 
-// logsOf returns the logs of a lane by number, without those that were removed.
+// logsOf returns a lane's logs sorted by number, excluding removed ones.
 func (s *Store) logsOf(l *lane) (logs []*Log) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

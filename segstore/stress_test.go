@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Writers, readers and Run work on a store that is so small that segments are recycled all the
-// time. Readers get every record once and in order, or ErrOffsetOutOfRange if it has expired.
+// Writers, readers and Run share a store so small that segments are constantly recycled. Readers must get
+// every record exactly once and in order, or ErrOffsetOutOfRange if it has expired.
 func TestReadDuringRecycling(t *testing.T) {
 	const partitions, commits = 4, 300
 	s := openStore(t, Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin, MaxBytes: 48 * SegmentBytesMin})
@@ -29,7 +29,7 @@ func TestReadDuringRecycling(t *testing.T) {
 		finished := make(chan struct{})
 		writing.Go(func() {
 			defer close(finished)
-			for n := range int64(commits) { // 4.3 MB in all, there is room for 3.1
+			for n := range int64(commits) { // 4.3 MB in total, with space for only 3.1 MB
 				v := fmt.Sprintf("%s %d ", g.Partition(), n) + padded(0, int(n%7)*600)
 				if _, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, v)}); err != nil {
 					t.Errorf("%s, append %d: %v", g.Partition(), n, err)
@@ -49,8 +49,8 @@ func TestReadDuringRecycling(t *testing.T) {
 	}
 }
 
-// Retention frees a record after a reader has taken the log's bounds. The reader gets ErrOffsetOutOfRange, and no
-// error about a lost record.
+// If retention frees a record after a reader has fetched the log's bounds, the reader gets
+// ErrOffsetOutOfRange rather than an error about a lost record.
 func TestReadOfExpiredRecord(t *testing.T) {
 	s := openStore(t, crashConfig(vfstest.NewPowerCut()))
 	c := testStream("bulk", 1)
@@ -77,7 +77,7 @@ func TestReadOfExpiredRecord(t *testing.T) {
 	}
 }
 
-// readAll reads a log until it has the record before end.
+// readAll reads a log up to end.
 func readAll(t *testing.T, g *Log, finished <-chan struct{}, end int64) {
 	moved, cancel := g.Watch()
 	defer cancel()
@@ -114,7 +114,7 @@ func readAll(t *testing.T, g *Log, finished <-chan struct{}, end int64) {
 	}
 }
 
-// follow checks the records of some batches, beginning at offset, and returns the next offset.
+// follow checks the records in buf, starting at offset, and returns the next offset.
 func follow(id metadata.PartitionID, buf []byte, offset int64) (int64, error) {
 	for len(buf) > 0 {
 		one, rest, err := batch.Next(buf)

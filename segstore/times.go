@@ -8,15 +8,17 @@ import (
 	"cistern/segstore/segment"
 )
 
-// clockErrorMax is how much the clocks of gateways may differ in a search by time. It only matters for batches with
-// unknown times.
+// clockErrorMax is the clock skew between gateways that a search by time tolerates. It only matters for
+// batches whose timestamps are unknown.
 const clockErrorMax = 10 * time.Minute
 
-// OffsetForTime returns the first offset, from `from` on, that may have a record of this time (in ms since 1970) or a
-// later one. It returns the high watermark if no record has. Times need not be in order.
+// OffsetForTime returns the first offset at or after from that may hold a record with a timestamp of time
+// (Unix ms) or later. It returns the high watermark if there is no such record. Timestamps need not be in
+// order.
 //
-// It reads the summaries of a few segments or the index of a pack, and no records. So there may be only older records in the same segment or block behind
-// the offset: read some of them, and call OffsetForTime again.
+// It reads only the summaries of a few segments or the index of a pack, never the records themselves. The
+// rest of the segment or block at the returned offset may therefore hold only older records. In that case,
+// read some of them and call OffsetForTime again.
 func (l *Log) OffsetForTime(from, time int64) int64 {
 	l.mu.Lock()
 	extents, found := slices.Clone(l.extents), l.hw
@@ -34,13 +36,14 @@ func (l *Log) OffsetForTime(from, time int64) int64 {
 			break
 		}
 	}
-	if p := l.store.inMemory.of(l); p != nil && p.next > from { // no file has its records
+	if p := l.store.inMemory.of(l); p != nil && p.next > from { // these records are not in any file
 		found = min(found, max(from, p.first))
 	}
 	return l.offsetForTimeInPacks(from, found, time)
 }
 
-// searchExtent is like OffsetForTime for the segments from x to next. It returns next.base or more if none has such a record.
+// searchExtent is like OffsetForTime, but searches the segments from x up to next. It returns at least
+// next.base if none of them has a matching record.
 func (l *Log) searchExtent(x, next extent, from, time int64) int64 {
 	at := max(from, x.base)
 	for seg := l.store.segmentFrom(l.lane.index, x.segment); seg != nil && seg.id < next.segment; seg = l.store.segmentFrom(l.lane.index, seg.id+1) {
@@ -64,8 +67,9 @@ func (l *Log) searchExtent(x, next extent, from, time int64) int64 {
 	return next.base
 }
 
-// mayHave reports whether batches that were committed up to an age may have this time or a later one. Batches with
-// unknown times are not later than their commit. Its time is known, since the store's age does not depend on clocks.
+// mayHave reports whether batches committed by the given store age may have a timestamp of time or later. A
+// batch with unknown timestamps cannot be newer than its commit, and the commit's time is known because the
+// store age does not depend on the wall clock.
 func (s *Store) mayHave(age int64, t segment.Times, time int64) bool {
 	if t >= segment.LatestTime(time) {
 		return true

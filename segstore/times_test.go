@@ -13,15 +13,15 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// timesTest compares searches by time with plain scans. Some records come late, some before their gateway's clock was
-// set, and others have times in the future.
+// timesTest compares searches by time with linear scans. Some records arrive late, some arrive before their
+// gateway's clock has been set, and others have timestamps in the future.
 type timesTest struct {
 	*testing.T
 	*rand.Rand
 	cfg   Config
 	store *Store
-	times [2][]int64    // of the records of each partition, as readers see them
-	open  time.Duration // for which the store was open
+	times [2][]int64    // timestamps of each partition's records, as readers see them
+	open  time.Duration // how long the store has been open
 	off   time.Duration
 }
 
@@ -70,7 +70,7 @@ func (tt *timesTest) search(p int, t int64) int64 {
 	for at := g.StartOffset(); ; at++ {
 		next := g.OffsetForTime(at, t)
 		if next < at || next > g.HighWatermark() {
-			tt.Fatalf("time %d, from offset %d on: got offset %d, the log ends at %d", t, at, next, g.HighWatermark())
+			tt.Fatalf("time %d, starting at offset %d: got offset %d, the log ends at %d", t, at, next, g.HighWatermark())
 		}
 		if at = next; at == g.HighWatermark() || tt.times[p][at] >= t {
 			return at
@@ -160,7 +160,7 @@ func TestOffsetForTime(t *testing.T) {
 	}
 }
 
-// A search in a long log reads few records, since all extents stand for similar numbers of segments.
+// A search in a long log reads few records, because all extents span a similar number of segments.
 func TestExtentsOfLongLog(t *testing.T) {
 	const segments = 20_000
 	g := &Log{}
@@ -176,7 +176,7 @@ func TestExtentsOfLongLog(t *testing.T) {
 			next = g.extents[i+1].segment
 		}
 		if n := next - x.segment; n > 4*segments/extentsMax {
-			t.Errorf("extent %d stands for %d segments", i, n)
+			t.Errorf("extent %d spans %d segments", i, n)
 		}
 		if want := segment.LatestTime(int64(next-1) * 10_000); x.times != want {
 			t.Errorf("extent %d has times %d, want %d", i, x.times, want)

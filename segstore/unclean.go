@@ -9,12 +9,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Unclean returns the partitions of which flash lost, or may have lost, confirmed
-// records. The reason is a flush that the card confirmed and did not do, damage in the
-// journal or in packed files, or a lost witness file (see witness). This gateway must not count as in-sync for these
-// partitions, unless Log.HasOnlyPackDamage. They stay unclean, also after restarts, until ForgetUnclean.
+// Unclean returns the partitions for which the disk has lost, or may have lost, acknowledged records. The
+// cause is a disk that does not honor fsync, damage in the journal or in packed files, or a lost manifest.
+// This gateway must not be considered in sync for these partitions unless [Log.HasOnlyPackDamage] is true.
+// They remain unclean, even across restarts, until ForgetUnclean is called.
 //
-// A loss of records that are newer than the witness may leave no trace.
+// The loss of records newer than the manifest may go undetected.
 func (s *Store) Unclean() []metadata.PartitionID {
 	var out []metadata.PartitionID
 	for _, g := range s.Logs() {
@@ -25,17 +25,19 @@ func (s *Store) Unclean() []metadata.PartitionID {
 	return out
 }
 
-// uncleanPacksOnly is the value of a log's uncleanKey if only packed files are damaged. Other losses store 1.
+// uncleanPacksOnly is the value stored under a log's uncleanKey if only packed files are damaged. Any other
+// loss stores 1.
 const uncleanPacksOnly = 2
 
-// HasOnlyPackDamage reports whether the log is in Store.Unclean only because packed files are missing or damaged. Its end
-// and its leader epochs are intact then. Reads report each lost record, and Patch can restore it.
+// HasOnlyPackDamage reports whether the log is in [Store.Unclean] only because packed files are missing or
+// damaged. In that case its end offset and leader epochs are intact, reads report each lost record, and Patch
+// can restore it.
 func (l *Log) HasOnlyPackDamage() bool {
 	return !l.lane.damaged.Load() && slices.Equal(l.store.state.Get(l.uncleanKey()), []byte{uncleanPacksOnly})
 }
 
-// ForgetUnclean is called when the gateways with the other replicas treat the replicas here
-// as new ones.
+// ForgetUnclean marks all partitions as clean. It is called once the other replicas' gateways treat the local
+// replicas as new. It returns the errors of [State.Drop].
 func (s *Store) ForgetUnclean() error {
 	if _, err := s.state.Drop(uncleanKeys, func(string) bool { return true }); err != nil {
 		return err
@@ -51,18 +53,18 @@ func (s *Store) ForgetUnclean() error {
 
 func (l *Log) uncleanKey() string { return fmt.Sprint(uncleanKeys, l.ref) }
 
-// setUnclean marks all logs of the lane as unclean, with the next commit.
+// setUnclean marks all logs in the lane as unclean. The mark becomes durable with the next commit.
 func (l *lane) setUnclean() {
 	l.damaged.Store(true)
 	l.store.state.Put(uncleanKeys+l.name(), []byte{1})
 }
 
-// checkWitness compares the recovered journal with the witness. If a lane ends before the witness's
-// last commit, flash lost commits. If the store was closed, each log must end at the offset in the
-// witness. After a crash with lost commits, it must not end below that offset.
+// checkWitness compares the recovered journal with the manifest. If a lane ends before the manifest's last
+// commit, the disk has lost commits. After a clean shutdown, each log must end exactly at the offset in the
+// manifest. After a crash that lost commits, it must not end below that offset.
 func (s *Store) checkWitness() {
 	w := s.witness
-	if b := s.state.Get(startsKey); len(b) == 8 && binary.BigEndian.Uint64(b) > w.Starts { // flash was too full for the witness of a later start
+	if b := s.state.Get(startsKey); len(b) == 8 && binary.BigEndian.Uint64(b) > w.Starts { // a later Open could not write the manifest because the disk was full
 		s.incarnation, w.Clean = binary.BigEndian.Uint64(b), false
 	}
 	s.opened.Clean = w.Clean
@@ -75,7 +77,7 @@ func (s *Store) checkWitness() {
 			continue
 		}
 		l.lostEnd = true
-		s.log.Error("flash lost confirmed commits: the journal ends too early", incident.DiskDamage.Attr(), "lane", l.name(), "end", l.confirmed.Load(), "knownEnd", w.Commits[i])
+		s.log.Error("the disk lost acknowledged commits: the journal ends too early", incident.DiskDamage.Attr(), "lane", l.name(), "end", l.confirmed.Load(), "knownEnd", w.Commits[i])
 		if !w.Clean {
 			l.setUnclean()
 		}
@@ -83,11 +85,11 @@ func (s *Store) checkWitness() {
 	}
 	for _, x := range w.Logs {
 		g := s.refs[x.Ref]
-		if g == nil || x.End == g.end || !w.Clean && !(g.lane.lostEnd && x.End > g.end) { // if the log ends later than in the witness, flash lost a truncation
+		if g == nil || x.End == g.end || !w.Clean && !(g.lane.lostEnd && x.End > g.end) { // if the log ends later than the manifest says, the disk lost a truncation
 			continue
 		}
 		g.tailFirst, g.tailNext = g.end, x.End
-		s.log.Error("flash lost confirmed records: the log does not end at its known end", incident.DiskDamage.Attr(), "partition", g.Partition(), "end", g.end, "knownEnd", x.End)
+		s.log.Error("the disk lost acknowledged records: the log does not end at its known end", incident.DiskDamage.Attr(), "partition", g.Partition(), "end", g.end, "knownEnd", x.End)
 		s.state.Put(g.uncleanKey(), []byte{1})
 	}
 	for _, g := range s.Logs() {
@@ -95,8 +97,8 @@ func (s *Store) checkWitness() {
 	}
 }
 
-// claimLostLog is called for a new log. If a lost log had the same name, the new log reports its records as
-// lost, and the witness no longer lists the old one. Store.mu is held.
+// claimLostLog is called for a new log. If a lost log had the same name, the new log takes over reporting its
+// records as lost, and the old one is dropped from the manifest. Store.mu must be held.
 func (l *Log) claimLostLog() {
 	s := l.store
 	i := slices.IndexFunc(s.lostLogs, func(x logEnd) bool { return x.id() == l.Partition() })

@@ -8,8 +8,9 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Every sync of a card succeeds without effect, and a power cut removes confirmed records. The next starts report
-// the partitions as unclean, until ForgetUnclean. The proof is a clean stop, or the new leader epoch.
+// A disk does not honor fsync, and a power cut loses acknowledged records. Every Open reports the partitions
+// as unclean until ForgetUnclean is called. The loss is detected thanks to a clean shutdown or a new leader
+// epoch.
 func TestLostSyncsMakeUnclean(t *testing.T) {
 	for name, stop := range map[string]bool{"clean stop": true, "leader epoch": false} {
 		t.Run(name, func(t *testing.T) {

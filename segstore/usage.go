@@ -2,33 +2,36 @@ package segstore
 
 import "cistern/gossip/metadata"
 
-// Usage is the disk space of the backlog once it has been repacked, in bytes. Packed records count with the size of their
-// files. Those in the journal count with the compression that was measured for the latest records of their log.
+// Usage describes the disk space, in bytes, that the backlog takes once repacked. Packed records are counted
+// at the size of their files. Records still in the journal are estimated from the compression ratio measured
+// on their log's latest records.
 type Usage struct {
-	// CapacityBytes is the most that a backlog can take: MaxBytes less the journal's share and the local reserve, or less
-	// than that if the file system has less room.
+	// CapacityBytes is the largest backlog that fits: MaxBytes minus the journal's slots and the local
+	// reserve, or less if the file system is short of space.
 	CapacityBytes int64
-	BacklogBytes  int64 // of undrained records
-	// AddedBytes is the space that the records appended since Open need in a backlog, whether they were drained or not. It
-	// counts the streams that drain, also on a follower.
+	BacklogBytes  int64 // size of the undrained records
+	// AddedBytes is the space that all records appended since Open would take as a backlog, whether or not
+	// they have been drained. It covers the streams that are drained, including on a follower.
 	AddedBytes int64
 }
 
-// growth is what Usage knows about a log. Log.mu guards appended, and Store.usageMu the other fields.
+// growth is the per-log state behind Usage. appended is guarded by Log.mu, and the other fields by
+// Store.usageMu.
 type growth struct {
-	appended int64   // bytes of frames, since Open
-	counted  int64   // appended, at the last call of Usage
-	sampled  int64   // appended, at the last sample
+	appended int64   // frame bytes appended since Open
+	counted  int64   // value of appended at the last call to Usage
+	sampled  int64   // value of appended at the last sample
 	ratio    float64 // see Log.sampleRatio; 0 before the first sample
 }
 
 const (
-	usageSampleRecords  = 256     // about a block of readings
-	usageSampleInterval = 1 << 20 // bytes of frames, at most
-	maxUsageSamples     = 16      // in one call; other logs follow in the next ones
+	usageSampleRecords  = 256     // about one block of sensor readings
+	usageSampleInterval = 1 << 20 // maximum frame bytes between samples
+	maxUsageSamples     = 16      // per call; remaining logs are sampled by later calls
 )
 
-// Usage returns the current values. It reads the latest records of a few logs, so call it every few seconds at most.
+// Usage returns the current usage. It reads the latest records of a few logs, so it should not be called more
+// than once every few seconds.
 func (s *Store) Usage() Usage {
 	s.usageMu.Lock()
 	defer s.usageMu.Unlock()
@@ -67,13 +70,14 @@ func (s *Store) capacity() int64 {
 	return max(0, limit-int64(s.localSlots())*s.cfg.SegmentBytes)
 }
 
-// backlogBytes returns about the size of the log's undrained records: on disk for those in packs, and uncompressed for the others.
+// backlogBytes returns the approximate size of the log's undrained records: the size on disk of those in
+// packs, and the uncompressed size of the rest.
 func (l *Log) backlogBytes() (inPacks, inJournal int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	first := max(l.start, l.releasedEnd())
 	backlog := l.packedFrom(first)
-	all, undrained := l.end-l.start-l.packedFrom(l.start).records, l.end-first-backlog.records // in the journal
+	all, undrained := l.end-l.start-l.packedFrom(l.start).records, l.end-first-backlog.records // record counts in the journal
 	if undrained > 0 {
 		inJournal = int64(float64(l.bytes) * float64(undrained) / float64(max(all, undrained)))
 	}

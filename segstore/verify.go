@@ -21,29 +21,30 @@ type VerifyReport struct {
 	Commits     int64                      `json:"commits"`
 	Batches     int64                      `json:"batches"`
 	Records     int64                      `json:"records"`
-	Bytes       int64                      `json:"bytes"` // of batches
+	Bytes       int64                      `json:"bytes"` // total size of the batches
 	Partitions  map[string]PartitionReport `json:"partitions"`
 	Problems    []string                   `json:"problems"`
-	Mended      []string                   `json:"mended,omitempty"` // damage that costs no records, since they have another copy
-	Lost        []Loss                     `json:"lost,omitempty"`   // for good, as earlier starts found
+	Mended      []string                   `json:"mended,omitempty"` // damage that loses no records because there is another copy
+	Lost        []Loss                     `json:"lost,omitempty"`   // permanent losses found by earlier runs
 }
 
-// PartitionReport is the part of a log that should be here: First to Next-1.
+// PartitionReport describes the part of a log that should be present, offsets First to Next-1.
 type PartitionReport struct {
 	First   int64 `json:"first"`
 	Next    int64 `json:"next"`
 	Records int64 `json:"records"`
-	Missing int64 `json:"missing"` // records that can't be read, and that no patch holds
+	Missing int64 `json:"missing"` // records that are unreadable and not in any patch
 }
 
-// problemsMax bounds each list in a VerifyReport, whose last line counts the rest.
+// problemsMax limits the length of each list in a VerifyReport. A final line counts the omitted items.
 const problemsMax = 100
 
-// Verify opens the store as a start does, and reads every record as a drain does. It writes nothing.
-// progress is called whenever another percent of the records was read, and with 100 at the end.
+// Verify opens the store as Open would and reads every record as a drain would. It writes nothing. progress
+// is called after each additional percent of the records has been read, and with 100 at the end.
 //
-// Verify returns ErrInUse if an agent has the store open: its
-// newest segment is never complete. It returns ErrFormat for the store of another version, which is not damaged.
+// Verify returns [ErrInUse] if an agent has the store open, because the newest segment would never be
+// complete. It returns [ErrFormat] for a store written by an incompatible version, which is not considered
+// damage. All other problems are listed in the report.
 func (in *Inspector) Verify(progress func(percent int)) (VerifyReport, error) {
 	if in.InUse {
 		return VerifyReport{}, ErrInUse
@@ -91,21 +92,21 @@ func (in *Inspector) Verify(progress func(percent int)) (VerifyReport, error) {
 
 type verifier struct {
 	report   VerifyReport
-	problems findings // also the errors that a start logs
+	problems findings // includes the errors logged by Open
 	repaired findings
-	logs     map[uint32]*verifiedLog // by their numbers
+	logs     map[uint32]*verifiedLog // by log number
 	buf      []byte
 	progress func()
 }
 
-// verifiedLog is a log that was read up to Next.
+// verifiedLog is a log that has been read up to Next.
 type verifiedLog struct {
 	PartitionReport
 	log *Log
 }
 
-// readSegments reads the records of all logs, one sealed segment after the other. So each segment is read
-// only once.
+// readSegments reads the records of all logs one sealed segment at a time, so that each segment is read only
+// once.
 func (v *verifier) readSegments(s *Store) {
 	for _, l := range s.lanes {
 		for seg := s.segmentFrom(l.index, 0); seg != nil; seg = s.segmentFrom(l.index, seg.id+1) {
@@ -114,7 +115,7 @@ func (v *verifier) readSegments(s *Store) {
 				v.problems.addPlace(slotName(seg.slot), string(s.state.Get(key)))
 			}
 			if seg.sealed.Load() {
-				x, _ := s.indexOf(seg) // on an error the later reads find the records missing
+				x, _ := s.indexOf(seg) // on error, later reads will find the records missing
 				for _, ref := range slices.Sorted(maps.Keys(x)) {
 					if p := v.logs[ref]; p != nil {
 						v.read(p, x[ref].Next)
@@ -123,10 +124,10 @@ func (v *verifier) readSegments(s *Store) {
 			}
 		}
 	}
-	v.report.Commits -= s.stats.commits.Load() // of this start: they are not on flash
+	v.report.Commits -= s.stats.commits.Load() // commits made by the dry run are not on disk
 }
 
-// read reads a log up to limit, and notes what flash has lost.
+// read reads a log up to limit and records what the disk has lost.
 func (v *verifier) read(p *verifiedLog, limit int64) {
 	b := p.log.synced()
 	for p.Next < min(limit, b.limit) {
@@ -142,14 +143,14 @@ func (v *verifier) read(p *verifiedLog, limit int64) {
 			p.Next = lost.LastOffset + 1
 			p.Missing += p.Next - from
 		default:
-			v.problems.add("%s can't be read from offset %d on: %v", p.log.Partition(), from, err)
+			v.problems.add("%s can't be read starting at offset %d: %v", p.log.Partition(), from, err)
 			return
 		}
 		v.progress()
 	}
 }
 
-// addRepairs lists the log's patches, and its damaged packs if these have cost no records.
+// addRepairs lists the log's patches, and also its damaged packs if no records were lost with them.
 func (v *verifier) addRepairs(log *verifiedLog) {
 	g := log.log
 	for at := int64(0); ; {
@@ -178,7 +179,7 @@ func (v *verifier) addRepairs(log *verifiedLog) {
 // count adds batches to the report.
 func (v *verifier) count(p *verifiedLog, raw []byte) {
 	for len(raw) > 0 {
-		one, rest, _ := batch.Next(raw) // readers return whole batches
+		one, rest, _ := batch.Next(raw) // reads return whole batches
 		h, err := batch.Verify(one)
 		if err != nil {
 			v.problems.add("%s: a batch was damaged before it was stored: %v", p.log.Partition(), err)
@@ -191,7 +192,7 @@ func (v *verifier) count(p *verifiedLog, raw []byte) {
 	}
 }
 
-// addLostEnd adds the records that a start finds missing behind the log's end.
+// addLostEnd adds the records that Open found missing beyond the end of the log.
 func (v *verifier) addLostEnd(p *verifiedLog) {
 	if end := p.log.tailNext; end > p.Next {
 		p.Missing += end - p.Next
@@ -202,7 +203,7 @@ func (v *verifier) addLostEnd(p *verifiedLog) {
 	}
 }
 
-// finish adds logs of which flash has lost everything.
+// finish adds the logs that the disk has lost entirely and returns the report.
 func (v *verifier) finish(lost []logEnd) VerifyReport {
 	v.report.Partitions = map[string]PartitionReport{}
 	for ref, p := range v.logs {
@@ -213,14 +214,14 @@ func (v *verifier) finish(lost []logEnd) VerifyReport {
 		v.report.Partitions[name] = p.PartitionReport
 	}
 	for _, x := range lost {
-		v.problems.add("%s: flash has lost all of it", x.id())
+		v.problems.add("%s: the disk has lost all of it", x.id())
 		v.report.Partitions[x.id().String()] = PartitionReport{Next: x.End, Missing: x.End}
 	}
 	v.report.Problems, v.report.Mended = v.problems.lines(), v.repaired.lines()
 	return v.report
 }
 
-// findings are lines of a report. As a slog.Handler they collect the errors that are logged.
+// findings collects the lines of a report. It is also a slog.Handler that collects logged errors.
 type findings struct {
 	mu   sync.Mutex
 	all  []string
@@ -237,8 +238,8 @@ func (f *findings) add(format string, args ...any) {
 	f.all = append(f.all, fmt.Sprintf(format, args...))
 }
 
-// addPlace adds a place where flash lost something, with the file that it is in. A start that
-// found it has logged it already.
+// addPlace adds the location of a loss, along with the file it is in. If Open has just found and logged the
+// loss, the existing line is amended instead.
 func (f *findings) addPlace(file, text string) {
 	i := slices.IndexFunc(f.all, func(line string) bool { return strings.HasSuffix(line, text) })
 	if i >= 0 {

@@ -16,28 +16,28 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// witness is a small file beside the segments with the last commit of each lane, and where each
-// log ended then. If the journal ends earlier, flash has lost its end: the journal alone can't
-// show that.
+// witness is a small file next to the segments that records the last commit of each lane and the end offset
+// of each log at that point. If the journal ends earlier, the disk has lost its tail, which could not be
+// detected from the journal alone.
 //
-// The file has two halves, each with a witness. They are overwritten in turn. If a power cut tears
-// one, Open uses the other.
+// The file has two halves, each holding a manifest, which are overwritten alternately. If a power failure
+// tears one, Open uses the other.
 type witness struct {
-	Version int    // the Format of the data folder. Every format keeps this field and the next one
-	Writer  string // Config.Version of the last program that had one; "" before 0.9.0
-	Number  uint64 // rises with each witness; odd ones are in the second half
+	Version int    // Format of the data directory; every format must keep this field and the next
+	Writer  string // Config.Version of the last binary that set one; "" before 0.9.0
+	Number  uint64 // incremented for each manifest; odd numbers go in the second half
 	Store   segment.StoreID
-	Starts  uint64   // how often the store was opened
-	Commits []uint64 // by lane: the last one on flash
-	Clean   bool     // the store was closed after that
+	Starts  uint64   // number of times the store has been opened
+	Commits []uint64 // last commit on disk, by lane
+	Clean   bool     // the store was closed after these commits
 	Logs    []logEnd
 
-	// Repacking deletes slots, so their numbers have gaps. Format 1 has zeros here.
-	Slots    int    // segment files
-	NextSlot uint32 // their numbers are lower
+	// Repacking deletes slots, so slot numbers have gaps. Both fields are zero in format 1.
+	Slots    int    // number of segment files
+	NextSlot uint32 // all slot numbers are below this
 }
 
-// logEnd is a log with the offset at which it ended.
+// logEnd identifies a log and its end offset.
 type logEnd struct {
 	_msgpack  struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	Ref       uint32
@@ -51,22 +51,23 @@ func (l *logEnd) id() metadata.PartitionID {
 }
 
 const (
+	// witnessFile is the manifest's file name, which is part of the on-disk format.
 	witnessFile      = "witness"
 	witnessHeaderLen = 8 // length and CRC
 
-	// The witness is written again when the journal has grown by witnessShare times the size of the
-	// witness, or by 1/witnessStartShare of the bytes that were written since the start.
+	// The manifest is rewritten when the journal has grown by witnessShare times the manifest's size, or by
+	// 1/witnessStartShare of the bytes written since Open.
 	witnessShare      = 64
 	witnessStartShare = 16
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// errNoWitness means that the witness is missing or damaged.
-var errNoWitness = errors.New("there is no witness of the journal's end")
+// errNoWitness means that the manifest is missing or damaged.
+var errNoWitness = errors.New("the journal has no valid manifest")
 
-// encode returns the length and the CRC of the text, then the text. The length is needed since a
-// part of an older, longer witness may follow.
+// encode returns the payload, prefixed with its length and CRC. The length is needed because the remains of
+// an older, longer manifest may follow.
 func (w *witness) encode() ([]byte, error) {
 	text, err := msgpack.Marshal(w)
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
@@ -76,13 +77,13 @@ func (w *witness) encode() ([]byte, error) {
 func parseWitness(b []byte) (*witness, error) {
 	w, n := &witness{}, int64(0)
 	if len(b) >= witnessHeaderLen {
-		n = int64(binary.BigEndian.Uint32(b)) // an int of 32 bits could be negative
+		n = int64(binary.BigEndian.Uint32(b)) // a 32-bit int could be negative
 	}
 	if n == 0 || n > int64(len(b)-witnessHeaderLen) || crc32.Checksum(b[witnessHeaderLen:][:n], castagnoli) != binary.BigEndian.Uint32(b[4:]) {
 		return nil, fmt.Errorf("%w: the file is damaged", errNoWitness)
 	}
 	text := b[witnessHeaderLen:][:n]
-	var mark struct { // the other fields may have other types in another format
+	var mark struct { // the remaining fields may have different types in other formats
 		Version int
 		Writer  string
 	}
@@ -92,13 +93,13 @@ func parseWitness(b []byte) (*witness, error) {
 	return w, nil
 }
 
-// readWitness returns errNoWitness if the file is missing or damaged, and other errors if
-// it can't be read now.
+// readWitness reads the manifest. It returns errNoWitness if the file is missing or damaged, and a different
+// error if it cannot be read right now.
 func (s *Store) readWitness() (w *witness, err error) {
 	err = readSlot(s.fs, filepath.Join(s.cfg.Dir, witnessFile), func(f vfs.File, size int64) error {
 		half := size / 2
 		if size%(2*segment.PageSize) > 0 {
-			half = size // the file has lost its end: only the first witness can be found
+			half = size // the file is truncated, so only the first half can be located
 		}
 		failure := errNoWitness
 		for at := int64(0); at < size; at += half {
@@ -131,11 +132,11 @@ func (s *Store) readWitness() (w *witness, err error) {
 	return w, err
 }
 
-// witnessMax is more than the largest size of a witness, in bytes.
+// witnessMax is an upper bound on the size of a manifest, in bytes.
 const witnessMax = PartitionsMax * 512
 
-// writeWitness writes the ends of all logs and the last commit of each lane. clean means that the
-// store is closed.
+// writeWitness writes the end offset of every log and the last commit of each lane. clean is set when the
+// store is being closed.
 func (s *Store) writeWitness(clean bool) error {
 	s.witnessMu.Lock()
 	defer s.witnessMu.Unlock()
@@ -150,12 +151,12 @@ func (s *Store) writeWitness(clean bool) error {
 	w.Logs = slices.Clone(s.lostLogs)
 	s.mu.RUnlock()
 	for _, g := range s.Logs() {
-		if !g.lane.isLatched.Load() { // after a failed commit its end on flash is unknown
+		if !g.lane.isLatched.Load() { // after a failed commit, the log's end on disk is unknown
 			id := g.Partition()
 			w.Logs = append(w.Logs, logEnd{Ref: g.ref, Stream: id.Stream, Partition: id.Partition, End: g.EndOffset()})
 		}
 	}
-	for _, l := range s.lanes { // after the logs, so that these commits include the records counted there
+	for _, l := range s.lanes { // after the logs, so that these commits include all records counted above
 		w.Commits = append(w.Commits, l.confirmed.Load())
 	}
 	b, err := w.encode()
@@ -166,7 +167,7 @@ func (s *Store) writeWitness(clean bool) error {
 	if int64(len(b)) <= s.witnessHalf && s.writeOver(path, b, int64(w.Number%2)*s.witnessHalf) == nil {
 		return nil
 	}
-	half := segment.PageAlign(2 * int64(len(b))) // it may grow
+	half := segment.PageAlign(2 * int64(len(b))) // leave space to grow
 	file := make([]byte, 2*half)
 	copy(file[int64(w.Number%2)*half:], b)
 	if err = s.writeFile(path, file); err == nil {
@@ -176,7 +177,7 @@ func (s *Store) writeWitness(clean bool) error {
 	return err
 }
 
-// writeOver overwrites a part of a file. A power cut may tear the write.
+// writeOver overwrites part of a file. A power failure may tear the write.
 func (s *Store) writeOver(path string, data []byte, at int64) error {
 	f, err := s.fs.Open(path)
 	if err != nil {
@@ -189,8 +190,8 @@ func (s *Store) writeOver(path string, data []byte, at int64) error {
 	return errors.Join(err, f.Close())
 }
 
-// updateWitness writes the witness if a stream, a leader epoch or a segment is new, or if the
-// journal has grown by enough. The loss of later records can't be proven with it.
+// updateWitness writes the manifest if there is a new stream, leader epoch or segment, or if the journal has
+// grown enough. The manifest cannot prove the loss of records written after it.
 func (s *Store) updateWitness() {
 	s.witnessMu.Lock()
 	written := s.stats.bytesWritten.Load()
@@ -200,16 +201,16 @@ func (s *Store) updateWitness() {
 		return
 	}
 	if err := s.writeWitness(false); err != nil {
-		s.log.Warn("the witness could not be written", "error", err)
+		s.log.Warn("failed to write the manifest", "error", err)
 	}
 }
 
-// writeFile makes or replaces a small file. It has a temporary name until its bytes are
-// durable. The caller syncs the folder.
+// writeFile creates or replaces a small file, using a temporary name until the contents are durable. The
+// caller must sync the directory.
 func (s *Store) writeFile(path string, data []byte) error {
 	tmp := path + tmpSuffix
 	f, err := s.fs.Create(tmp)
-	if errors.Is(err, fs.ErrExist) { // left by a power cut
+	if errors.Is(err, fs.ErrExist) { // left over from a power failure
 		if err = s.fs.Remove(tmp); err == nil {
 			f, err = s.fs.Create(tmp)
 		}

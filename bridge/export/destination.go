@@ -20,56 +20,62 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// Destination is the Importer of a gateway. It stores each record of another gateway's export once. For each partition of an
-// export it keeps an importNote in the store's State. Before it appends a chunk, it saves the logs' end offsets there. If the
-// gateway fails meanwhile, the chunk is sent again. The import then leaves out the records that the logs already have behind these
-// offsets.
+// Destination is a gateway's [Importer]. It stores each record of another gateway's export exactly once. For
+// each partition of an export it keeps an importNote in the store's State, in which it saves the logs' end
+// offsets before appending a chunk. If the gateway fails during the append, the chunk is sent again, and the
+// import skips the records that the logs already contain past those offsets.
 //
-// On a site the logs may be on other gateways. There the import appends all records of an interrupted chunk again.
-// Consumers can recognise them by message.HeaderImported.
+// In a multi-gateway site the logs may be on other gateways, so the import appends all records of an
+// interrupted chunk again. Consumers can recognize the duplicates by message.HeaderImported.
 type Destination struct {
 	Store    *segstore.Store
 	Records  *ingest.Accumulator
-	Stream   func(name string) metadata.StreamConfig // zero if there is no such stream
+	Stream   func(name string) metadata.StreamConfig // returns the zero value if there is no such stream
 	IsOnSite bool
 
-	lastImport string // key of the importNote of the previous chunk; "" if that failed, or was interrupted before
+	lastImport string // key of the previous chunk's importNote; "" if that chunk failed or had been interrupted earlier
 }
 
 const (
 	importKeys = "import/"
-	// importNotesMax is the maximum number of notes. The store's State has room for segstore.StateKeysMax keys.
+	// importNotesMax is the maximum number of checkpoints. The store's State can hold segstore.StateKeysMax
+	// keys.
 	importNotesMax = 2048
-	// importEndsMax is the maximum number of offsets in a note. With more partitions, a stream is imported as on a site.
+	// importEndsMax is the maximum number of offsets in a checkpoint. A stream with more partitions is
+	// imported the same way as in a multi-gateway site.
 	importEndsMax = 128
 )
 
-// importNote is the progress of an import from one partition of an export.
+// importNote records the progress of importing one partition of an export.
 type importNote struct {
 	Version uint8           `msgpack:"v"`    // 1
-	Next    int64           `msgpack:"next"` // all records below this offset of the export are confirmed
-	Ends    map[int32]int64 `msgpack:"ends"` // end offsets here before the last chunk, by partition; nil if not known
+	Next    int64           `msgpack:"next"` // all records below this offset in the export have been acknowledged
+	Ends    map[int32]int64 `msgpack:"ends"` // local end offsets before the last chunk, by partition; nil if unknown
 }
 
 // incoming is a chunk that is being imported.
 type incoming struct {
 	Chunk
 	stream    metadata.StreamConfig
-	isStored  map[[sha256.Size]byte]bool // whether the logs already have a record, by its identity; nil if not checked
+	isStored  map[[sha256.Size]byte]bool // by record identity, whether the logs already contain it; nil if not checked
 	hasStored bool                       // isStored is true for at least one record
 }
 
-// CheckImportable returns an error if no gateway can import the records of a stream.
+// CheckImportable returns an error if the records of a stream can't be imported into any gateway. That is
+// only true of the command stream.
 func CheckImportable(stream string) error {
-	if metadata.Origin(stream) == metadata.OrdersStream { // its records also hold the downlink's position, and the commands that await a receipt
-		return fmt.Errorf("stream %q has commands to devices, which can't be imported: send them with `cistern send`", metadata.OrdersStream)
+	if metadata.Origin(stream) == metadata.OrdersStream { // its records also hold the downlink's position and the commands that are awaiting a delivery receipt
+		return fmt.Errorf("stream %q contains commands to devices, which can't be imported: send them with `cistern send`", metadata.OrdersStream)
 	}
 	return nil
 }
 
-// Import implements Importer. The status server calls it for one chunk at a time.
+// Import implements [Importer]. The status server calls it with one chunk at a time.
+//
+// It returns an error if the stream does not exist here or fails [CheckImportable], or if the chunk is
+// damaged. Errors from the store are passed on, such as [ingest.ErrTooLarge] for an oversized record.
 func (d *Destination) Import(ctx context.Context, chunk Chunk) (t ImportResult, err error) {
-	name := metadata.Origin(chunk.Partition.Stream) // parked records, and streams that were set aside, go to the original stream
+	name := metadata.Origin(chunk.Partition.Stream) // parked records and orphaned streams go to the original stream
 	if err := CheckImportable(name); err != nil {
 		return t, err
 	}
@@ -99,11 +105,12 @@ func (d *Destination) Import(ctx context.Context, chunk Chunk) (t ImportResult, 
 		d.lastImport = key
 	}
 	n.Next = max(n.Next, t.Next)
-	d.Store.State().Put(key, n.encode()) // durable with the next chunk; before that, findImported finds these records
+	d.Store.State().Put(key, n.encode()) // becomes durable with the next chunk; until then, findImported finds these records
 	return t, nil
 }
 
-// ends returns the end offsets of a stream's logs. It returns nil on a site, and if there are too many.
+// ends returns the end offsets of a stream's logs. It returns nil in a multi-gateway site, or if there are
+// too many.
 func (d *Destination) ends(s metadata.StreamConfig) map[int32]int64 {
 	if d.IsOnSite || s.Partitions > importEndsMax {
 		return nil
@@ -115,8 +122,8 @@ func (d *Destination) ends(s metadata.StreamConfig) map[int32]int64 {
 	return ends
 }
 
-// importNote returns the note with this key, or an empty one. If there are too many notes for a new one, it deletes
-// those of other exports.
+// importNote returns the checkpoint with the given key, or an empty one. If there are too many checkpoints to
+// add another, it deletes those of other exports.
 func (d *Destination) importNote(key string) (n importNote, err error) {
 	state := d.Store.State()
 	if b := state.Get(key); b != nil {
@@ -131,14 +138,14 @@ func (d *Destination) importNote(key string) (n importNote, err error) {
 func (n *importNote) encode() []byte {
 	n.Version = 1
 	b, err := msgpack.Marshal(n)
-	if err != nil { // impossible: the struct has only plain fields
-		panic("encoding an importNote: " + err.Error())
+	if err != nil { // can't happen: the struct only has plain fields
+		panic("encoding an import checkpoint: " + err.Error())
 	}
 	return b
 }
 
-// each calls do for each record of a chunk, with its partition here and a header with its origin. Records with the same
-// key stay in one partition. r is valid until do returns.
+// each calls do for each record in the chunk, with its local partition and a header that holds its origin.
+// Records with the same key go to the same partition. r is only valid until do returns.
 func (in *incoming) each(do func(r *batch.Record, p metadata.PartitionID, from batch.RecordHeader) error) (size, next int64, err error) {
 	return eachRecord(in.Batches, func(r *batch.Record) error {
 		p := metadata.PartitionID{Stream: in.stream.Name, Partition: in.Partition.Partition % in.stream.Partitions}
@@ -150,13 +157,13 @@ func (in *incoming) each(do func(r *batch.Record, p metadata.PartitionID, from b
 	})
 }
 
-// eachRecord verifies the batches in b, and calls do for each record. The last batch may be cut short, but not the
-// first. It returns the size of the whole batches, and the offset behind them.
+// eachRecord verifies the batches in b and calls do for each record. The last batch may be truncated, unless
+// it is also the first. It returns the size of the complete batches and the offset just past them.
 func eachRecord(b []byte, do func(r *batch.Record) error) (size, next int64, err error) {
 	for {
 		one, _, err := batch.Next(b[size:])
 		if err != nil && size > 0 {
-			return size, next, nil // the next chunk begins with it
+			return size, next, nil // the next chunk starts with this batch
 		}
 		if err != nil {
 			return 0, 0, err
@@ -177,12 +184,13 @@ func eachRecord(b []byte, do func(r *batch.Record) error) (size, next int64, err
 	}
 }
 
-// identity returns a hash that identifies a record. Its origin is not enough, since gateways may have the same name.
+// identity returns a hash that identifies a record. The origin is not enough, because different gateways may
+// have the same name.
 func identity(r *batch.Record, from batch.RecordHeader) [sha256.Size]byte {
 	return sha256.Sum256(fmt.Appendf(nil, "%s %d %q %s", from.Value, r.Timestamp, r.Key, r.Value))
 }
 
-// findImported finds the records of a chunk that the logs already have behind ends.
+// findImported determines which records of a chunk the logs already contain past ends.
 func (d *Destination) findImported(ctx context.Context, in *incoming, ends map[int32]int64) error {
 	in.isStored = map[[sha256.Size]byte]bool{}
 	_, _, err := in.each(func(r *batch.Record, _ metadata.PartitionID, from batch.RecordHeader) error {
@@ -219,8 +227,8 @@ func (d *Destination) findImported(ctx context.Context, in *incoming, ends map[i
 	return nil
 }
 
-// appendChunk appends the new records of a chunk in order, and waits until all are confirmed. It waits even after ctx
-// has ended, since the next chunk is compared with the logs.
+// appendChunk appends the new records of a chunk in order, and waits until all are acknowledged. It keeps
+// waiting even if ctx is canceled, because the next chunk will be compared against the logs.
 func (d *Destination) appendChunk(ctx context.Context, in *incoming) (t ImportResult, err error) {
 	var open confirmations
 	ctx = ingest.Imported{Context: ctx}
@@ -239,7 +247,7 @@ func (d *Destination) appendChunk(ctx context.Context, in *incoming) (t ImportRe
 		r.Headers = append(own[:len(own):len(own)], from)
 		open.Add(1)
 		err := d.Records.Append(ctx, p, r, &open, 0)
-		if errors.Is(err, ingest.ErrTooLarge) { // the origin may go, but not the header: it keeps the record from subscribers
+		if errors.Is(err, ingest.ErrTooLarge) { // drop the origin but keep the header, which hides the record from subscribers
 			r.Headers[len(own)].Value = []byte{}
 			err = d.Records.Append(ctx, p, r, &open, 0)
 		}
@@ -254,7 +262,7 @@ func (d *Destination) appendChunk(ctx context.Context, in *incoming) (t ImportRe
 	return t, cmp.Or(err, open.failure())
 }
 
-// confirmations waits until all appended records are confirmed. It implements ingest.Completion.
+// confirmations waits until all appended records are acknowledged. It implements ingest.Completion.
 type confirmations struct {
 	sync.WaitGroup
 	failed atomic.Pointer[error]

@@ -18,7 +18,8 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// testChunk returns an exported chunk of n records from offset first on, three in a batch. Their values are their offsets.
+// testChunk returns an exported chunk of n records starting at offset first, three per batch. Their values
+// are their offsets.
 func testChunk(t *testing.T, first, n int64) Chunk {
 	t.Helper()
 	c := Chunk{Export: "0123456789abcdef", Origin: Origin{Site: "north", Gateway: "g1"}, Partition: metadata.PartitionID{Stream: "mqtt", Partition: 2}}
@@ -74,7 +75,7 @@ func storedByKey(t *testing.T, a *Destination, stream string) map[string][]strin
 	return all
 }
 
-// wantRecords checks that the first n records are stored once and in order.
+// wantRecords checks that the first n records are stored exactly once and in order.
 func wantRecords(t *testing.T, a *Destination, name string, n int64) {
 	t.Helper()
 	got := storedByKey(t, a, "mqtt")
@@ -107,7 +108,7 @@ func newDestination(t *testing.T) *Destination {
 	return d
 }
 
-// importChunk imports a chunk, and checks the number of new records.
+// importChunk imports a chunk and checks the number of new records.
 func (d *Destination) importChunk(t *testing.T, chunk Chunk, records int64) {
 	t.Helper()
 	if got, err := d.Import(t.Context(), chunk); err != nil || got.Records != records || got.Bytes != int64(len(chunk.Batches)) {
@@ -126,22 +127,22 @@ func TestImportStoresRecordsOnce(t *testing.T) {
 	c.importChunk(t, testChunk(t, 48, 12), 0)
 	c.importChunk(t, testChunk(t, 51, 12), 3)
 	wantRecords(t, c, "repeated chunks", 63)
-	// A batch that was cut short is imported with the next chunk.
+	// A truncated batch is imported with the next chunk.
 	cut := testChunk(t, 63, 6)
 	size := len(cut.Batches)
 	cut.Batches = cut.Batches[:size-1]
 	if got, err := c.Import(t.Context(), cut); err != nil || got.Records != 3 || got.Next != 66 || got.Bytes >= int64(size) {
-		t.Errorf("import of a chunk that is cut short: got %+v, %v; want 3 records", got, err)
+		t.Errorf("import of a truncated chunk: got %+v, %v; want 3 records", got, err)
 	}
-	wantRecords(t, c, "chunk that is cut short", 66)
-	// Records before From, and drained ones, are left out.
+	wantRecords(t, c, "truncated chunk", 66)
+	// Records before From are skipped, and so are drained ones.
 	next := testChunk(t, 66, 12)
 	next.From, next.Drained = 69, []Span{{FirstOffset: 70, LastOffset: 77}}
 	c.importChunk(t, next, 1)
 }
 
-// interruptImport leaves the state of an interrupted import: it saves the note for the chunk whole, but imports only the
-// records of the chunk stored.
+// interruptImport simulates an interrupted import. It saves the checkpoint for the chunk named whole, but
+// only imports the records in the chunk named stored.
 func (d *Destination) interruptImport(t *testing.T, whole, stored Chunk) {
 	t.Helper()
 	in, key := incoming{Chunk: stored, stream: d.Stream("mqtt")}, importKeys+whole.Export+"/"+whole.Partition.String()
@@ -162,14 +163,14 @@ func (d *Destination) interruptImport(t *testing.T, whole, stored Chunk) {
 	d.lastImport = ""
 }
 
-// TestImportAfterCrash: the gateway fails in the middle of a chunk. When the chunk is sent again, all records are stored
+// The gateway fails in the middle of a chunk. When the chunk is sent again, all records are stored exactly
 // once and in order.
 func TestImportAfterCrash(t *testing.T) {
 	for stored := int64(0); stored <= 30; stored += 3 {
 		c := newDestination(t)
 		c.importChunk(t, testChunk(t, 0, 30), 30)
 		c.interruptImport(t, testChunk(t, 30, 30), testChunk(t, 30, stored))
-		// The new chunks have another size.
+		// The new chunks have a different size.
 		for first := int64(30); first < 75; first += 9 {
 			if _, err := c.Import(t.Context(), testChunk(t, first, 9)); err != nil {
 				t.Fatal(err)
@@ -179,7 +180,7 @@ func TestImportAfterCrash(t *testing.T) {
 	}
 }
 
-// TestImportContinuesFromStartOfFile: after a failure, the command sends the whole file again, also its confirmed chunks.
+// After a failure, the command resends the whole file, including the chunks that were already acknowledged.
 func TestImportContinuesFromStartOfFile(t *testing.T) {
 	c := newDestination(t)
 	c.importChunk(t, testChunk(t, 0, 30), 30)
@@ -189,8 +190,8 @@ func TestImportContinuesFromStartOfFile(t *testing.T) {
 	wantRecords(t, c, "continued import", 60)
 }
 
-// TestImportFromTwoGatewaysWithSameName: the import from one gateway is interrupted by that from another one. Their
-// records have the same origin and offsets, but all are stored.
+// An import from one gateway is interrupted by an import from another. Their records have the same origin and
+// offsets, but all of them are stored.
 func TestImportFromTwoGatewaysWithSameName(t *testing.T) {
 	c := newDestination(t)
 	first, second := testChunk(t, 0, 15), testChunk(t, 0, 15)
@@ -219,11 +220,11 @@ func TestImportNotesAreBounded(t *testing.T) {
 	c.importChunk(t, first, 0)
 	c.importChunk(t, other, 0)
 	if n := len(c.Store.State().Keys(importKeys)); n != 2 {
-		t.Errorf("got %d notes, want 2", n)
+		t.Errorf("got %d checkpoints, want 2", n)
 	}
 }
 
-// TestImportAfterCancel: a cancelled import still waits for its records, so the next one finds them.
+// A canceled import still waits for its records, so the next import finds them.
 func TestImportAfterCancel(t *testing.T) {
 	c := newDestination(t)
 	for range 20 {
@@ -236,10 +237,10 @@ func TestImportAfterCancel(t *testing.T) {
 	if _, err := c.Import(t.Context(), testChunk(t, 0, 30)); err != nil {
 		t.Fatal(err)
 	}
-	wantRecords(t, c, "cancelled imports", 30)
+	wantRecords(t, c, "canceled imports", 30)
 }
 
-// TestImportParkedRecords: records that were parked at another gateway are stored once in their original stream.
+// Records that were parked on another gateway are stored exactly once, in their original stream.
 func TestImportParkedRecords(t *testing.T) {
 	c := newDestination(t)
 	parked := func(first, n int64) Chunk {
@@ -277,7 +278,7 @@ func TestImportRefusesInvalidChunks(t *testing.T) {
 	wantRecords(t, c, "invalid chunks", 0)
 }
 
-// A picture in an export does not stop its import into a stream that drains.
+// A picture in an export does not prevent importing it into a drained stream.
 func TestImportOfPicture(t *testing.T) {
 	b, picture := batch.NewBuilder(metadata.CodecNone), make([]byte, metadata.LargeBatchBytesMax-1000)
 	rand.Read(picture)
@@ -294,7 +295,7 @@ func TestImportOfPicture(t *testing.T) {
 	c.importChunk(t, testChunk(t, 1, 3), 3)
 }
 
-// A record that has no room for its origin still gets the header that keeps it from subscribers.
+// A record that has no space for its origin still gets the header that hides it from subscribers.
 func TestImportMarksLargestRecord(t *testing.T) {
 	r := batch.Record{Key: []byte("plant/door")}
 	r.Value = make([]byte, metadata.LargeBatchBytesMax-batch.SizeAlone(&r)-25)
@@ -315,7 +316,7 @@ func TestImportMarksLargestRecord(t *testing.T) {
 	}
 }
 
-// Imported commands would move the downlink's position back, so that it delivers old ones again.
+// Imported commands would move the downlink's position back, making it redeliver old commands.
 func TestImportRejectsCommands(t *testing.T) {
 	c, chunk := newDestination(t), testChunk(t, 0, 3)
 	if err := c.Store.PutStream(metadata.DefaultStreamConfig(metadata.OrdersStream)); err != nil {

@@ -16,32 +16,35 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// fileBytes is the size at which a file is complete, and the partition gets another one. Tests set
-// a smaller size.
+// fileBytes is the size at which a file is closed and the partition rolls over to a new one. Tests lower it.
 var fileBytes int64 = 64 << 20
 
-// lostMax is the number of lost ranges that the manifest lists for a partition.
+// lostMax is the maximum number of lost ranges that the manifest lists per partition.
 const lostMax = 100
 
-// Options are the options of Export.
+// Options configures Export.
 type Options struct {
-	Dir      string // is created if it does not exist; must be empty
-	Producer string // name of the exporting program, for the manifest
+	Dir      string // created if it does not exist; must be empty
+	Producer string // name of the exporting application, for the manifest
 	Query    Query
-	Progress func(bytes int64) // called after each write with its size
-	FS       vfs.FS            // file system of Dir
+	Progress func(bytes int64) // called with the size of each write
+	FS       vfs.FS            // the file system that contains Dir
 }
 
 var (
-	// ErrOccupied is returned if the folder has other files.
-	ErrOccupied = errors.New("the folder is not empty")
-	// ErrNotMoved is returned if the files are complete, but the move has failed.
+	// ErrOccupied is returned if the directory contains other files.
+	ErrOccupied = errors.New("the directory is not empty")
+	// ErrNotMoved is returned if the files are complete but the move failed.
 	ErrNotMoved = errors.New("the records are exported, but the gateway may still drain them")
 )
 
-// Export writes the records that match o.Query to o.Dir. If there are none, it writes nothing and
-// returns a manifest without partitions. If o.Dir has an export whose move has not ended, Export
-// only completes that move.
+// Export writes the records that match o.Query to o.Dir. If there are none, it writes nothing and returns a
+// manifest without partitions. If o.Dir contains an export with an unfinished move, Export just completes
+// that move.
+//
+// It returns [ErrOccupied] if o.Dir is not empty, [ErrDamaged] if the files of a move fail verification, and
+// [ErrNotMoved] if the files were written but the move failed. Other errors come from the source or the file
+// system.
 func Export(ctx context.Context, from Source, o Options) (*Manifest, error) {
 	m, err := readManifest(o.FS, o.Dir)
 	if err != nil || m.Move != Pending || !o.Query.Move {
@@ -73,7 +76,7 @@ func (o *Options) write(ctx context.Context, from Source) (*Manifest, error) {
 	return m, writeManifest(o.FS, o.Dir, m)
 }
 
-// move lets the gateway's drain skip the exported records, partition by partition.
+// move makes the gateway's drain skip the exported records, one partition at a time.
 func (o *Options) move(ctx context.Context, from Source, m *Manifest) error {
 	for _, p := range m.Partitions {
 		if p.Move == Done {
@@ -90,7 +93,7 @@ func (o *Options) move(ctx context.Context, from Source, m *Manifest) error {
 		}
 		p.InDoubt, p.Move = a.InDoubt, Done
 		if again && len(a.Skipped) == 0 {
-			p.InDoubt = true // the last attempt may have skipped the records, or the gateway may have drained them
+			p.InDoubt = true // either the previous attempt skipped the records or the gateway drained them
 		} else {
 			p.setDrained(a.Skipped)
 		}
@@ -103,13 +106,13 @@ func (o *Options) move(ctx context.Context, from Source, m *Manifest) error {
 type writer struct {
 	*Options
 	m    *Manifest
-	p    *Partition // the current one; nil before the first piece
+	p    *Partition // the current partition; nil before the first fragment
 	f    *File      // the current file of p
-	file vfs.File   // f while it is open, otherwise nil
-	sum  hash.Hash  // of f
+	file vfs.File   // the open handle for f, or nil
+	sum  hash.Hash  // checksum of f
 }
 
-// add writes one piece. All pieces of a partition come in sequence.
+// add writes one fragment. The fragments of a partition arrive consecutively.
 func (w *writer) add(piece *Piece) error {
 	if w.p == nil {
 		w.m.Origin = piece.Origin
@@ -147,9 +150,9 @@ func (w *writer) add(piece *Piece) error {
 	return nil
 }
 
-// prepare creates the folder. It returns ErrOccupied if the folder is not empty.
+// prepare creates the directory. It returns ErrOccupied if the directory is not empty.
 func (w *writer) prepare() error {
-	// Sync the parent folder, so that the new folder survives a power cut.
+	// Sync the parent so that the new directory survives a power cut.
 	if err := errors.Join(w.FS.MkdirAll(w.Dir), w.FS.SyncDir(filepath.Dir(w.Dir))); err != nil {
 		return err
 	}
@@ -163,8 +166,8 @@ func (w *writer) prepare() error {
 func (w *writer) begin(first int64) (err error) {
 	w.f = &File{Name: fmt.Sprintf("%s-%d/%020d.log", w.p.Stream, w.p.Partition, first), FirstOffset: first}
 	w.p.Files, w.sum = append(w.p.Files, w.f), sha256.New()
-	if strings.ContainsAny(w.p.Stream, `/\`) { // root may run this, and must not let a gateway choose where it writes
-		return fmt.Errorf("the gateway has sent the invalid stream name %.80q", w.p.Stream)
+	if strings.ContainsAny(w.p.Stream, `/\`) { // this may run as root, so a gateway must not be able to choose where it writes
+		return fmt.Errorf("the gateway sent the invalid stream name %.80q", w.p.Stream)
 	}
 	path := filepath.Join(w.Dir, w.f.Name)
 	if err := w.FS.MkdirAll(filepath.Dir(path)); err != nil {
@@ -174,7 +177,7 @@ func (w *writer) begin(first int64) (err error) {
 	return err
 }
 
-// finish syncs and closes the current file, and syncs its folders.
+// finish syncs and closes the current file, and syncs its directories.
 func (w *writer) finish() error {
 	if w.file == nil {
 		return nil

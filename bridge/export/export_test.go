@@ -46,7 +46,8 @@ func export(t *testing.T, g *gateway, o Options) *Manifest {
 	return m
 }
 
-// segmentsOf decodes the batches in a partition's files, and checks the format that Kafka expects.
+// segmentsOf decodes the batches in a partition's files and checks that they have the format that Kafka
+// expects.
 func segmentsOf(t *testing.T, dir string, p *Partition) (all []kmsg.RecordBatch) {
 	t.Helper()
 	for _, f := range p.Files {
@@ -94,11 +95,11 @@ func TestKafkaSegments(t *testing.T) {
 		}
 	}
 	if read, err := ReadManifest(dir); err != nil || read.Site != "plant-7" || read.ID != m.ID {
-		t.Errorf("manifest: got %+v, %v; want the one of the export", read, err)
+		t.Errorf("manifest: got %+v, %v; want the one that Export returned", read, err)
 	}
 }
 
-// noise returns n bytes that can't be compressed.
+// noise returns n incompressible bytes.
 func noise(n int) []byte {
 	b, x := make([]byte, n), uint32(n)
 	for i := range b {
@@ -139,10 +140,10 @@ func TestRanges(t *testing.T) {
 	}
 }
 
-// Records that were stored before the clock was set are exported with their true time, if the time
-// of that boot is known.
+// Records that were stored before the clock was set are exported with their true timestamps, if the time of
+// that boot is known.
 func TestTimestampsAreCorrected(t *testing.T) {
-	const bootAt, shown = int64(1_700_000_000_000), int64(86_400_000) // the clock began in 1970
+	const bootAt, shown = int64(1_700_000_000_000), int64(86_400_000) // the clock started in 1970
 	mark := func(boot string, at int64) []batch.RecordHeader {
 		return []batch.RecordHeader{{Key: batch.HeaderClock, Value: batch.AppendClockMark(nil, boot, at)}}
 	}
@@ -172,7 +173,7 @@ func TestTimestampsAreCorrected(t *testing.T) {
 	}
 }
 
-// An incomplete export has no manifest. Export does not write to a folder that is not empty.
+// An incomplete export has no manifest. Export does not write to a directory that is not empty.
 func TestIncompleteExport(t *testing.T) {
 	g := newGateway(newLog("mqtt", 0, 0).fill(t, 9), newLog("mqtt", 1, 0).fill(t, 9))
 	stick := vfstest.NewFaulty(vfs.OS)
@@ -180,11 +181,11 @@ func TestIncompleteExport(t *testing.T) {
 		o := Options{Dir: t.TempDir(), Query: Query{Move: true}, Progress: noProgress, FS: stick}
 		stick.Inject(vfstest.Rule{Op: op, Err: syscall.ENOSPC})
 		if _, err := Export(t.Context(), g, o); !errors.Is(err, syscall.ENOSPC) {
-			t.Errorf("%s on a full stick: got %v, want ENOSPC", op, err)
+			t.Errorf("%s on a full USB stick: got %v, want ENOSPC", op, err)
 		}
 		stick.Clear()
 		if m, err := ReadManifest(o.Dir); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("%s on a full stick: got manifest %+v, %v; want none", op, m, err)
+			t.Errorf("%s on a full USB stick: got manifest %+v, %v; want none", op, m, err)
 		}
 	}
 	dir := t.TempDir()
@@ -201,9 +202,9 @@ func TestIncompleteExport(t *testing.T) {
 	}
 }
 
-// TestMoveWithPowerCut cuts the power after every write, lets the gateway drain some records, and
-// runs the same move again. Then each record is either in the files or drained. It may be both only
-// if the manifest has InDoubt.
+// TestMoveWithPowerCut cuts the power after every write, lets the gateway drain some records, and reruns the
+// same move. Afterwards each record must be either in the files or drained. It may only be both if the
+// manifest has InDoubt set.
 func TestMoveWithPowerCut(t *testing.T) {
 	smallFiles(t, 300)
 	doubts := 0
@@ -241,7 +242,7 @@ func TestMoveWithPowerCut(t *testing.T) {
 						}
 					}
 					if times != 1 && !(inDoubt && times == 2) {
-						t.Fatalf("cut after %d writes (%s): %s offset %d reaches the centre %d times, want once", cut, p.CutAt(), l.id, o, times)
+						t.Fatalf("cut after %d writes (%s): %s offset %d reaches the upstream %d times, want once", cut, p.CutAt(), l.id, o, times)
 					}
 					if times == 2 {
 						doubts++
@@ -257,7 +258,7 @@ func TestMoveWithPowerCut(t *testing.T) {
 
 func TestBadManifests(t *testing.T) {
 	for want, text := range map[string]string{
-		"newer one":        `{"version": 2, "format": "kafka"}`,
+		"newer release":    `{"version": 2, "format": "kafka"}`,
 		`format is "avro"`: `{"version": 1, "format": "avro"}`,
 		"outside":          `{"version": 1, "format": "kafka", "partitions": [{"files": [{"name": "../../etc/passwd"}]}]}`,
 		"missing":          `{"version": 1, "format": "kafka", "partitions": [null]}`,
@@ -288,7 +289,7 @@ func TestSmallBatchesAreExportedCompressed(t *testing.T) {
 	}
 }
 
-// oneStream is a Source with one empty piece of a stream.
+// oneStream is a Source that yields a single fragment of a stream.
 type oneStream struct {
 	Source
 	name string

@@ -12,7 +12,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// memLog is the log of a partition, in memory.
+// memLog is an in-memory partition log.
 type memLog struct {
 	id      metadata.PartitionID
 	codec   metadata.Codec
@@ -91,13 +91,13 @@ func (l *memLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	return buf, nil
 }
 
-// gateway is a Source. Its drain sends records only when a test calls drain.
+// gateway is a Source whose drain only sends records when a test calls drain.
 type gateway struct {
 	logs     []*memLog
-	position map[metadata.PartitionID]int64 // of the drain
-	drained  map[string]int                 // number of times that a record was sent
-	fail     int                            // number of the piece at which Export fails; 0 for no failure
-	ranges   []drain.Range                  // to export from the first log; nil for all undrained records
+	position map[metadata.PartitionID]int64 // the drain's position
+	drained  map[string]int                 // how many times each record was sent
+	fail     int                            // number of the fragment at which Export fails; 0 for no failure
+	ranges   []drain.Range                  // ranges to export from the first log; nil for all undrained records
 }
 
 func newGateway(logs ...*memLog) *gateway {
@@ -108,7 +108,7 @@ func newGateway(logs ...*memLog) *gateway {
 	return g
 }
 
-var errPulled = errors.New("the stick is gone")
+var errPulled = errors.New("the USB stick was removed")
 
 func (g *gateway) Export(ctx context.Context, _ Query, give func(*Piece) error) error {
 	pieces := 0

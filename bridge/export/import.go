@@ -18,25 +18,25 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// ChunkBytes is the maximum size of the batches in a Chunk. A larger batch is a Chunk of its own.
+// ChunkBytes is the maximum size of the batches in a Chunk. A larger batch gets a Chunk to itself.
 const ChunkBytes = metadata.BatchBytesMax
 
 // Importer imports records into a gateway.
 type Importer interface {
-	// Import stores the complete batches at the start of a chunk, at least one. It returns
-	// when all records are confirmed. After an error some may be stored; if the same chunk
-	// comes again, Import recognises and skips them.
+	// Import stores the complete batches at the start of a chunk, of which there must be at least one. It
+	// returns once all records are acknowledged. After an error, some records may have been stored; if the
+	// same chunk is sent again, Import recognizes and skips them.
 	Import(ctx context.Context, c Chunk) (ImportResult, error)
 }
 
-// Chunk is a part of a partition in an export.
+// Chunk is a section of a partition in an export.
 type Chunk struct {
-	Export    string // the export's id
+	Export    string // the export's ID
 	Origin    Origin
 	Partition metadata.PartitionID
-	From      int64  // records below this offset were imported before
-	Drained   []Span // records that are not imported
-	Batches   []byte // the last one may be incomplete
+	From      int64  // records below this offset have already been imported
+	Drained   []Span // records that must not be imported
+	Batches   []byte // the last batch may be incomplete
 }
 
 // ImportResult is the result of importing a chunk.
@@ -44,10 +44,10 @@ type ImportResult struct {
 	Bytes   int64 `json:"bytes"`       // size of the complete batches
 	Next    int64 `json:"next_offset"` // the last offset plus 1
 	Records int64 `json:"records"`     // number of new records
-	Before  int64 `json:"before"`      // number of records that were imported before
+	Before  int64 `json:"before"`      // number of records that had already been imported
 }
 
-// ErrDamaged is returned if a file does not have the checksum in the manifest.
+// ErrDamaged is returned if a file does not match its checksum in the manifest.
 var ErrDamaged = errors.New("the file is damaged: copy it again")
 
 // verify checks all files.
@@ -62,7 +62,7 @@ func (m *Manifest) verify(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// verify compares the file with its checksum. It reads from the device, not from the page cache.
+// verify checks the file against its checksum. It reads from the device, not from the page cache.
 func (f *File) verify(fsys vfs.FS, dir string) error {
 	in, err := fsys.OpenRead(filepath.Join(dir, filepath.FromSlash(f.Name)))
 	if err != nil {
@@ -82,8 +82,8 @@ func (f *File) verify(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// progressName is the file beside the manifest that has the progress of an import. So an import can
-// be continued, even into another gateway.
+// progressName is the file next to the manifest that records the progress of an import, so that the import
+// can be resumed, even into a different gateway.
 const progressName = "import.json"
 
 // progress is the content of that file.
@@ -92,8 +92,12 @@ type progress struct {
 	Partitions map[string]int64 `json:"next_offsets"`
 }
 
-// Import imports the export in dir into a gateway, each partition in order. Each file is verified
-// first. After an error Import can be called again and continues. It calls taken after each chunk.
+// Import imports the export in dir into a gateway, each partition in order. Each file is verified first. The
+// callback is called with the result of each chunk. After an error, calling Import again resumes where it
+// left off.
+//
+// It returns [ErrDamaged] if a file does not match its checksum, and [fs.ErrNotExist] if one is missing.
+// Other errors come from the importer or the file system.
 func Import(ctx context.Context, dir string, m *Manifest, to Importer, taken func(ImportResult)) error {
 	done, path := progress{}, filepath.Join(dir, progressName)
 	b, err := os.ReadFile(path)
@@ -114,7 +118,7 @@ func Import(ctx context.Context, dir string, m *Manifest, to Importer, taken fun
 				taken(t)
 				done.Partitions[name] = max(done.Partitions[name], t.Next)
 				b, _ := json.Marshal(done)                       // never fails
-				_ = atomicfile.WriteBytes(path, append(b, '\n')) // if the folder is read-only, the gateway still recognises the records
+				_ = atomicfile.WriteBytes(path, append(b, '\n')) // if the directory is read-only, the gateway still recognizes the records
 			})
 			if err != nil {
 				return fmt.Errorf("%s: %w", f.Name, err)
@@ -153,7 +157,8 @@ func (f *File) importInto(ctx context.Context, dir string, c Chunk, to Importer,
 	return nil
 }
 
-// readChunk reads batches from pos on into buf. If the first batch is larger than buf, it returns that one in a new buffer.
+// readChunk reads batches into buf, starting at pos. If the first batch is larger than buf, it returns that
+// batch in a new buffer.
 func readChunk(in io.ReaderAt, pos int64, buf []byte) ([]byte, error) {
 	n, err := in.ReadAt(buf, pos)
 	if err != nil && !errors.Is(err, io.EOF) {

@@ -16,13 +16,13 @@ import (
 
 // fakeImporter is an Importer that can fail after a given chunk.
 type fakeImporter struct {
-	next   map[metadata.PartitionID]int64 // offset behind the imported records
-	values []string                       // of imported records
+	next   map[metadata.PartitionID]int64 // offset just past the imported records
+	values []string                       // values of the imported records
 	chunks int                            // number of calls
-	fail   int                            // number of the chunk that is stored, but answered with an error; 0 for none
+	fail   int                            // number of the chunk that is stored but gets an error response; 0 for none
 }
 
-var errNoAnswer = errors.New("the answer is lost")
+var errNoAnswer = errors.New("the response was lost")
 
 func (f *fakeImporter) Import(_ context.Context, c Chunk) (t ImportResult, err error) {
 	if f.next == nil {
@@ -64,7 +64,7 @@ func (f *fakeImporter) Import(_ context.Context, c Chunk) (t ImportResult, err e
 	return t, nil
 }
 
-// take imports the export in dir, and returns the sum of the results.
+// take imports the export in dir and returns the sum of the results.
 func (f *fakeImporter) take(t *testing.T, dir string) (all ImportResult, err error) {
 	t.Helper()
 	m, err := ReadManifest(dir)
@@ -104,7 +104,7 @@ func TestImport(t *testing.T) {
 	if err != nil || all.Records != 30 || all.Before != 0 || !slices.Equal(g.values, values) || g.chunks < 4 {
 		t.Fatalf("got %+v, %v, in %d chunks; want 30 new records in at least 4 chunks", all, err, g.chunks)
 	}
-	// A second import has no effect, even into another gateway, since the folder has the progress.
+	// A second import has no effect, even into another gateway, because the directory records the progress.
 	for _, again := range []*fakeImporter{&g, {}} {
 		n := len(again.values)
 		if all, err = again.take(t, dir); err != nil || all.Records != 0 || all.Before != 30 || len(again.values) != n {
@@ -113,7 +113,7 @@ func TestImport(t *testing.T) {
 	}
 }
 
-// A batch that is larger than a chunk is imported, in its place among the others.
+// A batch that is larger than a chunk is imported in order with the others.
 func TestImportPicture(t *testing.T) {
 	l, dir := newLog("local", 0, 0), t.TempDir()
 	values := []string{"before", string(noise(5 * ChunkBytes / 2)), "after"}
@@ -127,7 +127,7 @@ func TestImportPicture(t *testing.T) {
 	}
 }
 
-// An import can be continued after a lost answer, and after the USB stick was pulled.
+// An import can be resumed after a lost response, and after the USB stick was pulled.
 func TestImportContinues(t *testing.T) {
 	dir, values := exportLargeBatches(t)
 	for fail := 1; ; fail++ {
@@ -146,7 +146,7 @@ func TestImportContinues(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := g.take(t, dir); err != nil || !slices.Equal(g.values, values) {
-			t.Errorf("answer %d lost: got %d values, %v; want %d", fail, len(g.values), err, len(values))
+			t.Errorf("response %d lost: got %d values, %v; want %d", fail, len(g.values), err, len(values))
 		}
 	}
 	m, err := ReadManifest(dir)
@@ -170,8 +170,8 @@ func TestImportContinues(t *testing.T) {
 	}
 }
 
-// testdata/before is an export of an older version. Some of its records were drained, so they must not
-// be imported.
+// testdata/before is an export from an older version. Some of its records were drained, so they must not be
+// imported.
 func TestImportFromOlderVersion(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.CopyFS(dir, os.DirFS("testdata/before")); err != nil {
@@ -186,8 +186,8 @@ func TestImportFromOlderVersion(t *testing.T) {
 func TestDamagedFiles(t *testing.T) {
 	for name, damage := range map[string]func(b []byte) []byte{
 		"changed bit":    func(b []byte) []byte { b[len(b)/2] ^= 4; return b },
-		"changed offset": func(b []byte) []byte { b[7] ^= 1; return b }, // outside the batch's own checksum
-		"cut short":      func(b []byte) []byte { return b[:len(b)-1] },
+		"changed offset": func(b []byte) []byte { b[7] ^= 1; return b }, // not covered by the batch's own checksum
+		"truncated":      func(b []byte) []byte { return b[:len(b)-1] },
 		"appended bytes": func(b []byte) []byte { return append(b, b[:100]...) },
 		"empty":          func([]byte) []byte { return nil },
 	} {

@@ -15,22 +15,22 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// ManifestName is the name of the manifest in an export's folder.
+// ManifestName is the name of the manifest in an export's directory.
 const ManifestName = "manifest.json"
 
 const (
 	manifestVersion  = 1
-	formatKafka      = "kafka" // the files are segments of a Kafka log
+	formatKafka      = "kafka" // the files are Kafka log segments
 	manifestBytesMax = 16 << 20
-	partialSuffix    = ".partial" // of a manifest that is being written
+	partialSuffix    = ".partial" // suffix of a manifest that is being written
 )
 
-// Move is the state of a move: whether the exporting gateway still drains the records.
+// Move is the state of a move, which says whether the exporting gateway still drains the records.
 type Move string
 
 // States of a move.
 const (
-	Copied  Move = ""        // not moved: the gateway drains them
+	Copied  Move = ""        // not moved; the gateway drains them
 	Pending Move = "pending" // the gateway may still drain them
 	Done    Move = "done"    // the gateway's drain skips them
 )
@@ -39,16 +39,16 @@ const (
 type Origin struct {
 	Site    string `json:"site"`
 	Gateway string `json:"gateway"`
-	Store   string `json:"store,omitempty"` // the id of its data folder
+	Store   string `json:"store,omitempty"` // the ID of its data directory
 }
 
-// Manifest lists the partitions and files of an export. Its JSON is an interface:
-// fields are added, never renamed.
+// Manifest lists the partitions and files of an export. Its JSON form is a stable interface: fields may be
+// added, but are never renamed.
 type Manifest struct {
 	Version  int    `json:"version"`
 	ID       string `json:"id"` // random
 	Format   string `json:"format"`
-	Producer string `json:"producer"` // name of the exporting program
+	Producer string `json:"producer"` // name of the exporting application
 	Origin
 	Created    time.Time    `json:"created"`
 	Move       Move         `json:"move,omitempty"`
@@ -64,14 +64,13 @@ type Partition struct {
 	Records     int64  `json:"records"`
 	Bytes       int64  `json:"bytes"`
 	SiteOnly    bool   `json:"site_only,omitempty"` // the gateway does not drain the stream
-	// InDoubt is true if the gateway may also have sent the first records to the centre.
+	// InDoubt is true if the gateway may also have sent the first records upstream.
 	InDoubt bool   `json:"in_doubt,omitempty"`
 	Lost    []Span `json:"lost,omitempty"` // records that could not be read
-	// Drained has records that the gateway sent to the centre before the move ended. They
-	// are not imported.
+	// Drained lists the records that the gateway sent upstream before the move finished. They are not
+	// imported.
 	Drained []Span `json:"drained,omitempty"`
-	// Move becomes Pending before the request to the drain to skip the records, and Done
-	// after its answer.
+	// Move becomes Pending before the drain is asked to skip the records, and Done once it has responded.
 	Move  Move    `json:"move,omitempty"`
 	Files []*File `json:"files"`
 }
@@ -88,7 +87,7 @@ func Covers(all []Span, offset int64) bool {
 	return slices.ContainsFunc(all, func(s Span) bool { return s.FirstOffset <= offset && offset <= s.LastOffset })
 }
 
-// File is one file of a partition. Name is relative to the export's folder.
+// File is one file of a partition. Name is relative to the export's directory.
 type File struct {
 	Name        string `json:"name"`
 	FirstOffset int64  `json:"first_offset"`
@@ -103,7 +102,7 @@ func (p *Partition) ID() metadata.PartitionID {
 	return metadata.PartitionID{Stream: p.Stream, Partition: p.Partition}
 }
 
-// setDrained sets Drained to all records except the ranges in left.
+// setDrained sets Drained to all records outside the given ranges.
 func (p *Partition) setDrained(left []drain.Range) {
 	next := p.FirstOffset
 	for _, r := range append(left, drain.Range{From: p.NextOffset, To: p.NextOffset}) {
@@ -114,7 +113,7 @@ func (p *Partition) setDrained(left []drain.Range) {
 	}
 }
 
-// Size returns the number of records and bytes in all partitions.
+// Size returns the total number of records and bytes across all partitions.
 func (m *Manifest) Size() (records, bytes int64) {
 	for _, p := range m.Partitions {
 		records += p.Records
@@ -123,8 +122,8 @@ func (m *Manifest) Size() (records, bytes int64) {
 	return records, bytes
 }
 
-// ReadManifest reads the manifest of the export in dir. If the export is incomplete, the
-// error is fs.ErrNotExist.
+// ReadManifest reads the manifest of the export in dir. It returns [fs.ErrNotExist] if the export is
+// incomplete. It also fails if the manifest is malformed or has an unknown version or format.
 func ReadManifest(dir string) (*Manifest, error) { return readManifest(vfs.OS, dir) }
 
 func readManifest(fsys vfs.FS, dir string) (*Manifest, error) {
@@ -144,24 +143,25 @@ func readManifest(fsys vfs.FS, dir string) (*Manifest, error) {
 	return m, nil
 }
 
-// validate returns an error for a manifest of an unknown format, or with files outside of the export's
-// folder. The importing gateway checks the records.
+// validate returns an error if the manifest has an unknown format or lists files outside the export's
+// directory. The records themselves are checked by the importing gateway.
 func (m *Manifest) validate() error {
 	switch {
 	case m.Version != manifestVersion:
-		return fmt.Errorf("version %d, this program knows %d: it was written by a newer one", m.Version, manifestVersion)
+		return fmt.Errorf("version %d, but this binary only supports %d: it was written by a newer release", m.Version, manifestVersion)
 	case m.Format != formatKafka:
 		return fmt.Errorf("the format is %q; only %s can be imported", m.Format, formatKafka)
 	}
 	for _, p := range m.Partitions {
 		if p == nil || slices.ContainsFunc(p.Files, func(f *File) bool { return f == nil || !filepath.IsLocal(f.Name) }) {
-			return errors.New("a partition is missing, or one of its files lies outside of the export")
+			return errors.New("a partition is missing, or one of its files is outside the export")
 		}
 	}
 	return nil
 }
 
-// writeManifest creates or replaces the manifest in dir. A power cut leaves the old or the new one.
+// writeManifest atomically creates or replaces the manifest in dir. A power cut leaves either the old one or
+// the new one.
 func writeManifest(fsys vfs.FS, dir string, m *Manifest) error {
 	b, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {

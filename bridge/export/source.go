@@ -15,39 +15,40 @@ import (
 // readBytes is the size of one read from a partition.
 const readBytes = 1 << 20
 
-// Source exports records. It is a running gateway, or the data folder of a stopped one.
+// Source provides the records to export. It is either a running gateway or the data directory of a stopped
+// one.
 type Source interface {
-	// Export calls give with the records that match q, each partition in order.
+	// Export passes the records that match q to the callback, each partition in order.
 	Export(ctx context.Context, q Query, give func(*Piece) error) error
-	// Move lets the drain skip exported records.
+	// Move makes the drain skip exported records.
 	Move(ctx context.Context, o MoveOrder) (MoveResult, error)
 }
 
-// Undrained in Query.From stands for the first record that is not at the centre.
+// Undrained, as the value of Query.From, stands for the first record that has not been sent upstream.
 const Undrained = -1
 
 // Query selects records to export.
 type Query struct {
 	Stream string `json:"stream"` // "" for every stream
-	From   int64  `json:"from"`   // offset, or Undrained
+	From   int64  `json:"from"`   // an offset, or Undrained
 	To     int64  `json:"to"`     // the last offset plus 1; 0 for the high watermark
-	Move   bool   `json:"move"`   // the drain shall skip the records
+	Move   bool   `json:"move"`   // make the drain skip the records
 }
 
-// Piece is a part of a partition: complete batches, or a range that can't be read.
+// Piece is a section of a partition: either complete batches or a range that can't be read.
 type Piece struct {
 	Origin      Origin
 	Partition   metadata.PartitionID
 	First, Next int64 // offsets First to Next-1
 	Records     int64
 	Batches     []byte
-	Lost        string // why the range can't be read; "" if it can
+	Lost        string // why the range can't be read, or "" if it can
 	SiteOnly    bool   // the stream is not drained
 }
 
-// MoveOrder makes the drain skip the exported records of a partition: all below offset To.
+// MoveOrder asks the drain to skip the exported records of a partition, which are all those below offset To.
 type MoveOrder struct {
-	Store     string               `json:"store"`  // ID of the data folder
+	Store     string               `json:"store"`  // ID of the data directory
 	Export    string               `json:"export"` // ID of the export
 	Partition metadata.PartitionID `json:"partition"`
 	To        int64                `json:"to"`
@@ -56,7 +57,7 @@ type MoveOrder struct {
 // MoveResult is the result of a MoveOrder.
 type MoveResult struct {
 	Skipped []drain.Range `json:"left"`     // records that the drain skips
-	InDoubt bool          `json:"in_doubt"` // the first of them may be at the centre
+	InDoubt bool          `json:"in_doubt"` // the first of them may already be upstream
 }
 
 // Log is the log of one partition. segstore.Log implements it.
@@ -66,10 +67,15 @@ type Log interface {
 	Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
 }
 
-// Read calls give with the records of a log that are in a range. Of a batch that is only partly in
-// the range, give gets only that part, since the drain may have sent the other one. Read removes
-// headers that only gateways use. shaper corrects the timestamps of records that were stored before
-// the clock was set. Small batches that are stored uncompressed get codec. A piece is valid until give returns.
+// Read passes the records of a log that are in the given range to the callback. If a batch is only partly in
+// the range, only that part is passed, since the drain may have sent the rest. Read strips the headers that
+// only gateways use. shaper corrects the timestamps of records that were stored before the clock was set, and
+// small batches that are stored uncompressed are compressed with codec. A [Piece] is only valid until the
+// callback returns.
+//
+// Records that are corrupt or were deleted by retention are reported in [Piece.Lost] rather than as an error.
+// Errors come from ctx, the log or the callback, or wrap a [*rebatch.DamageError] if a batch that has to be
+// rebuilt is damaged.
 func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, codec metadata.Codec, give func(*Piece) error) error {
 	var read, batches []byte
 	for next := in.From; next < in.To; {
@@ -104,7 +110,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, 
 	return nil
 }
 
-// add appends the batches in read to p, up to offset to. It leaves out records that p already has.
+// add appends the batches in read to p, up to offset to. It skips records that p already has.
 func (p *Piece) add(read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
 	for len(read) > 0 {
 		h, one, rest, err := batch.Cut(read)

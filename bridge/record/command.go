@@ -9,15 +9,17 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Command has the fields of a message that is a command from upstream: see package downlink. It never changes.
+// Command holds the extra fields of a message that is a command from the upstream; see package downlink. It
+// is immutable.
 type Command struct {
-	Device string  // client id of the addressee; "" for any client that is subscribed to exactly the topic
-	After  Barrier // the command's place among the local messages on its topic
+	Device string  // client ID of the recipient; "" for any client that subscribes to exactly the topic
+	After  Barrier // the command's position among the local messages on its topic
 }
 
-// Barrier orders a command with the other messages on its topic, which are in other partitions. It has the high watermarks of
-// these partitions from the moment when the site accepted the command: records below them are older, and all others newer.
-// There is no order with a partition that it lacks.
+// Barrier orders a command relative to the other messages on its topic, which are in other partitions. It
+// holds the high watermarks of those partitions at the moment when the site accepted the command. Records
+// below them are older than the command, and all others are newer. The order is undefined for a partition
+// that is not listed.
 type Barrier []Position
 
 // Position is an offset in a partition.
@@ -36,8 +38,8 @@ func (b Barrier) In(p metadata.PartitionID) (offset int64, ok bool) {
 	return 0, false
 }
 
-// String returns the barrier as the value of HeaderAfter, such as "mqtt/0:17,1:4,alarms/0:2". A stream is named where it
-// differs from the previous one.
+// String formats the barrier as a HeaderAfter value, such as "mqtt/0:17,1:4,alarms/0:2". The stream name is
+// omitted if it is the same as the previous one.
 func (b Barrier) String() string {
 	var text []byte
 	for i, at := range b {
@@ -53,7 +55,7 @@ func (b Barrier) String() string {
 	return string(text)
 }
 
-// ParseBarrier is the inverse of Barrier.String. It omits positions that it can't read.
+// ParseBarrier is the inverse of [Barrier.String]. It skips malformed positions.
 func ParseBarrier(text string) (b Barrier) {
 	stream := ""
 	for position := range strings.SplitSeq(text, ",") {
@@ -70,13 +72,14 @@ func ParseBarrier(text string) (b Barrier) {
 	return b
 }
 
-// WithExpires returns a copy of m that expires at another time. It shares the payload with m.
+// WithExpires returns a copy of m that expires at t. The copy shares m's payload.
 func (m *Message) WithExpires(t time.Time) *Message {
 	return &Message{Topic: m.Topic, Client: m.Client, Holder: m.Holder, Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Time: m.Time,
 		ClockUnset: m.ClockUnset, Expires: t, Properties: m.Properties, Command: m.Command, Partition: m.Partition, Offset: m.Offset, Size: m.Size}
 }
 
-// IsState reports whether m is a retained message that never expires. As a command, it describes a state rather than an action.
+// IsState reports whether m is a retained message that never expires. Such a command describes a state rather
+// than an action.
 func (m *Message) IsState() bool {
 	return m.Retain && !m.Properties.Has(packet.MessageExpiryInterval)
 }

@@ -1,6 +1,6 @@
 // Package record converts MQTT messages to records ([Mapper]), and records back to messages
 // ([FromRecord]).
 //
-// The value of a record is the payload, unchanged. The key is the topic, unless the route sets
-// another key. The header mqtt.topic has the topic, too. All headers that Cistern sets are declared in header.go.
+// A record's value is the unmodified payload. Its key is the topic, unless the route sets a different key.
+// The topic is also stored in the mqtt.topic header. All headers that Cistern sets are declared in header.go.
 package record

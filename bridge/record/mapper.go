@@ -13,49 +13,50 @@ var (
 	valueOne   = []byte("1")
 	valueZero  = []byte("0")
 	valueTwo   = []byte("2")
-	emptyValue = []byte{} // a value of no bytes, where nil would be null
+	emptyValue = []byte{} // a zero-length value, as opposed to nil, which means null
 )
 
-// Mapper converts PUBLISHes to records. A record shares memory with its packet, and is valid until
-// the next call of Make.
+// Mapper converts PUBLISH packets to records. A record aliases its packet's memory, and is valid only until
+// the next conversion.
 type Mapper struct {
-	Dropped int // user properties of the last packet that the record lacks, since their names are reserved
+	Dropped int // number of user properties dropped from the last packet because their names are reserved
 
 	record batch.Record
-	number [20]byte // text of a numeric header
-	id     [20]byte // text of headerID
-	mark   [64]byte // text of the header for an unset clock
+	number [20]byte // buffer for a numeric header
+	id     [20]byte // buffer for headerID
+	mark   [64]byte // buffer for the header that marks an unset clock
 }
 
-// Form has the parts of a record that are not in the PUBLISH.
+// Form holds the parts of a record that do not come from the PUBLISH.
 type Form struct {
 	Key       []byte
-	Topic     string // written to a header unless it is empty; has to be set if the key is not the topic
-	Client    string // written to a header unless it is empty
+	Topic     string // written to a header unless empty; required if the key is not the topic
+	Client    string // written to a header unless empty
 	Tombstone bool   // an empty payload becomes a null value
-	Site      []byte // written to a header unless it is empty
+	Site      []byte // written to a header unless empty
 
-	// Number is the number of a QoS 2 message in its session, if IsNumbered. The record has it with
-	// the packet id, to find out after a crash whether the message is stored.
+	// Number is the sequence number of a QoS 2 message within its session, if IsNumbered is set. It is stored
+	// in the record along with the packet ID, so that the gateway can tell after a crash whether the message
+	// was stored.
 	Number     uint32
 	IsNumbered bool
 
 	Holder quota.Holder // written to a header if the message is retained
 
-	Refusal *Refusal // nil if the message was not refused
+	Refusal *Refusal // nil unless the message was rejected
 
-	// ClockMark appends the value of the header cistern.clock. It is nil if the clock is right.
+	// ClockMark appends the value of the cistern.clock header. It is nil if the clock is correct.
 	ClockMark func(dst []byte, now time.Time) []byte
 }
 
-// Refusal is why a message was refused, and where it came from.
+// Refusal describes why a message was rejected and where it came from.
 type Refusal struct {
 	Reason, Client, User, Address string
 
-	Size int // of the whole payload
+	Size int // size of the full payload
 }
 
-// Make returns the record of p.
+// Make converts p to a record.
 func (m *Mapper) Make(p *packet.Publish, f *Form, now time.Time) *batch.Record {
 	r := &m.record
 	m.Dropped = 0
@@ -95,7 +96,7 @@ func (m *Mapper) Make(p *packet.Publish, f *Form, now time.Time) *batch.Record {
 	return r
 }
 
-// Reuse lets the next record reuse the headers of an older one.
+// Reuse makes the next record reuse the header slice of r.
 func (m *Mapper) Reuse(r *batch.Record) { m.record.Headers = r.Headers }
 
 func (m *Mapper) addFlags(p *packet.Publish) {

@@ -11,38 +11,38 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Message is an MQTT message on its way to subscribers. Subscribers share it, and it never changes.
+// Message is an MQTT message in flight to subscribers. It is shared between them and must not be modified.
 type Message struct {
 	Topic      string
-	Client     string       // client id of the publisher, if the record has it
-	Holder     quota.Holder // of a retained message, if the record has it
+	Client     string       // the publisher's client ID, if the record has it
+	Holder     quota.Holder // the principal of a retained message, if the record has it
 	Payload    []byte
 	QoS        byte
 	Retain     bool
-	Time       time.Time // when a gateway received it, by the clock of that gateway
-	ClockUnset bool      // that clock was not set: see batch.HeaderClock
+	Time       time.Time // when a gateway received it, by that gateway's clock
+	ClockUnset bool      // that clock was not set; see batch.HeaderClock
 	Expires    time.Time // zero if it never expires
 	Properties packet.Properties
-	Command    *Command // nil unless the message is a command from upstream
+	Command    *Command // nil unless the message is a command from the upstream
 
-	// Partition and Offset are the place of the record. Partition is empty for messages without a
-	// record, such as $SYS.
+	// Partition and Offset locate the record. Partition is empty for messages that have no record, such as
+	// $SYS messages.
 	Partition metadata.PartitionID
 	Offset    int64
-	// Size is the memory that the message takes in a queue, in bytes.
+	// Size is the memory that the message occupies in a queue, in bytes.
 	Size int
-	// Queues is the number of subscribers' queues that have the message. It is the only field that changes.
+	// Queues is the number of subscriber queues that hold the message. It is the only mutable field.
 	Queues atomic.Int32
 }
 
-// Overhead is the size of a Message beside its payload, topic and headers, in bytes.
+// Overhead is the size of a Message in bytes, excluding its payload, topic and headers.
 const Overhead = 512
 
-// headerOverhead is the size of a user property beside its name and value.
+// headerOverhead is the size of a user property, excluding its name and value.
 const headerOverhead = 5
 
-// FromRecord returns the message of a record of partition p. topic has to be TopicOf(r). It copies
-// the record's memory.
+// FromRecord converts a record of partition p to a message. topic must be TopicOf(r). The message does not
+// alias the record's memory.
 func FromRecord(p metadata.PartitionID, r *batch.Record, topic string) *Message {
 	m := &Message{Topic: topic, Payload: append([]byte(nil), r.Value...), QoS: 1, Partition: p, Offset: r.Offset,
 		Time: time.UnixMilli(r.Timestamp), ClockUnset: r.ClockMark() != nil}
@@ -51,7 +51,7 @@ func FromRecord(p metadata.PartitionID, r *batch.Record, topic string) *Message 
 		m.setHeader(r.Headers[i].Key, r.Headers[i].Value)
 		m.Size += headerOverhead + len(r.Headers[i].Key) + len(r.Headers[i].Value)
 	}
-	if p.Stream == metadata.OrdersStream { // in other streams, a Kafka client with the right to mirror could set these headers
+	if p.Stream == metadata.OrdersStream { // in other streams, a Kafka client with permission to mirror could set these headers
 		m.setCommand(r)
 	}
 	m.SetExpires()
@@ -65,8 +65,7 @@ func (m *Message) setCommand(r *batch.Record) {
 	}
 }
 
-// SetExpires sets Expires from Time and the expiry interval. If the clock was unset, the interval
-// begins now.
+// SetExpires sets Expires from Time and the expiry interval. If the clock was unset, the interval starts now.
 func (m *Message) SetExpires() {
 	if !m.Properties.Has(packet.MessageExpiryInterval) {
 		return
@@ -78,15 +77,15 @@ func (m *Message) SetExpires() {
 	m.Expires = begin.Add(m.expiry())
 }
 
-// expiry is the lifetime that the publisher gave the message.
+// expiry returns the lifetime that the publisher set for the message.
 func (m *Message) expiry() time.Duration {
 	return time.Duration(m.Properties.Number(packet.MessageExpiryInterval, 0)) * time.Second
 }
 
 func (m *Message) setHeader(name string, value []byte) {
 	id := PropertyOf(name)
-	// A second header content-type is a user property. The first one is taken for the content type,
-	// even if it was a user property, too: the record does not show the difference.
+	// A second content-type header is a user property. The first is always treated as the content type, even
+	// if it was also a user property, because the record does not distinguish them.
 	if id == packet.ContentType && m.Properties.Has(id) {
 		id = 0
 	}
@@ -126,7 +125,7 @@ func (m *Message) setHeader(name string, value []byte) {
 	}
 }
 
-// Expired reports whether the message may not be delivered any more.
+// Expired reports whether the message may no longer be delivered.
 func (m *Message) Expired(now time.Time) bool {
 	return !m.Expires.IsZero() && !now.Before(m.Expires)
 }
@@ -135,7 +134,7 @@ func (m *Message) Expired(now time.Time) bool {
 func (m *Message) Publish(now time.Time) packet.Publish {
 	p := packet.Publish{Topic: UnsafeBytes(m.Topic), Payload: m.Payload, Properties: m.Properties}
 	if !m.Expires.IsZero() {
-		// If the clock is wrong, the rest could be longer than the whole interval.
+		// If the clock is wrong, the remaining time could exceed the whole interval.
 		rest := min(max(0, m.Expires.Sub(now)), m.expiry())
 		p.Properties.SetNumber(packet.MessageExpiryInterval, uint32((rest+time.Second-1)/time.Second)) // rounded up
 	}

@@ -10,8 +10,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A subscriber gets the properties that the publisher has set, also a user property named like the
-// header of another one.
+// A subscriber receives the properties that the publisher set, including a user property that has the same
+// name as another property's header.
 func TestProperties(t *testing.T) {
 	sent := packet.Publish{Topic: []byte("t"), Payload: []byte("x")}
 	sent.Properties.SetField(packet.ContentType, []byte("text"))
@@ -24,11 +24,12 @@ func TestProperties(t *testing.T) {
 	var m Mapper
 	got := FromRecord(metadata.PartitionID{}, m.Make(&sent, &Form{Key: sent.Topic}, time.Now()), "t").Publish(time.Now())
 	if want := sent.AppendTo(nil, packet.V5); !bytes.Equal(got.AppendTo(nil, packet.V5), want) {
-		t.Errorf("got the properties %+v, want %+v", got.Properties, sent.Properties)
+		t.Errorf("got properties %+v, want %+v", got.Properties, sent.Properties)
 	}
 }
 
-// Headers of records from Kafka clients may have any bytes. Subscribers get only those that a packet may have.
+// Headers of records from Kafka clients can contain arbitrary bytes. Subscribers receive only those that are
+// valid in a packet.
 func TestBinaryHeaders(t *testing.T) {
 	r := &batch.Record{Headers: []batch.RecordHeader{{Key: "a", Value: []byte{0xff}}, {Key: "b\xff", Value: []byte("1")}, {Key: "c", Value: []byte{0}},
 		{Key: "content-type", Value: []byte{0xff}}, {Key: "mqtt.response-topic", Value: []byte("a/#")}, {Key: "mqtt.correlation-data", Value: []byte{0xff}}, {Key: "d"}}}
@@ -38,6 +39,6 @@ func TestBinaryHeaders(t *testing.T) {
 	got := FromRecord(metadata.PartitionID{}, r, "t").Publish(time.Now())
 	expected := packet.Publish{Topic: []byte("t"), Properties: want}
 	if !bytes.Equal(got.AppendTo(nil, packet.V5), expected.AppendTo(nil, packet.V5)) {
-		t.Errorf("got the properties %+v, want %+v", got.Properties, want)
+		t.Errorf("got properties %+v, want %+v", got.Properties, want)
 	}
 }

@@ -8,22 +8,21 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Numbered identifies a QoS 2 message of a client. The client uses the packet id again after
-// PUBCOMP. The number is never used again.
+// Numbered identifies one of a client's QoS 2 messages. The client reuses the packet ID after PUBCOMP, but
+// the number is never reused.
 type Numbered struct {
 	PacketID uint16
 	Number   uint32
 }
 
-// appendID appends the value of headerID: the packet id, a dot, and the number as hexadecimal
-// digits.
+// appendID appends the value of headerID: the packet ID, a dot, and the number in hexadecimal.
 func appendID(dst []byte, id uint16, number uint32) []byte {
 	dst = append(strconv.AppendUint(dst, uint64(id), 10), '.')
 	return strconv.AppendUint(dst, uint64(number), 16)
 }
 
-// NumberedOf returns the identity of a record's QoS 2 message. ok is false if the record has none,
-// or is from another client.
+// NumberedOf returns the identity of a record's QoS 2 message. ok is false if the record has none or is from
+// another client.
 func NumberedOf(r *batch.Record, client string) (n Numbered, ok bool) {
 	isClient := false
 	for i := range r.Headers {
@@ -40,7 +39,7 @@ func NumberedOf(r *batch.Record, client string) (n Numbered, ok bool) {
 	return n, ok && isClient
 }
 
-// IsNumbered reports whether a record has the identity of a QoS 2 message of any client.
+// IsNumbered reports whether a record carries a QoS 2 message identity, from any client.
 func IsNumbered(r *batch.Record) bool {
 	has := func(name string) bool {
 		return slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == name })

@@ -9,19 +9,19 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Origin returns an id that all gateways of a site share. It marks the messages that the site drains to an MQTT 5 broker,
-// and recognises them if they come back. The site's name can't do that, since two sites may have the same. A nil Origin
-// marks and recognises no message.
+// Origin returns an ID that all gateways of a site share. It is used to mark the messages that the site
+// drains to an MQTT 5 broker, and to recognize them if they come back. The site's name would not do, since
+// two sites may have the same name. A nil Origin neither marks nor recognizes any message.
 type Origin func() string
 
-// Mark adds the site's mark to p.
+// Mark adds the site's marker to p.
 func (o Origin) Mark(p *packet.Publish) {
 	if o != nil {
 		p.Properties.AddUser(propertyOrigin, o.markOf(p))
 	}
 }
 
-// IsOwn reports whether this site has drained p.
+// IsOwn reports whether p was drained by this site.
 func (o Origin) IsOwn(p *packet.Publish) bool {
 	if o == nil || p.Properties.Empty() {
 		return false
@@ -34,7 +34,8 @@ func (o Origin) IsOwn(p *packet.Publish) bool {
 	return false
 }
 
-// markOf depends on topic and payload, since some programs copy the properties of a message to their answer.
+// markOf returns the marker for p. It depends on the topic and payload, since some applications copy a
+// message's properties to their response.
 func (o Origin) markOf(p *packet.Publish) string {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%s\x00%s\x00", o(), p.Topic)
@@ -42,7 +43,7 @@ func (o Origin) markOf(p *packet.Publish) string {
 	return hex.EncodeToString(h.Sum(nil))
 }
 
-// IsFrom reports whether a record was read from the broker with this URL: see HeaderSource.
+// IsFrom reports whether a record was read from the broker at url; see [HeaderSource].
 func IsFrom(r *batch.Record, url string) bool {
 	from := header(r, HeaderSource)
 	return from != nil && string(from) == url

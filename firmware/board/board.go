@@ -10,28 +10,28 @@ import (
 	"periph.io/x/conn/v3/gpio"
 )
 
-// Config has the parts that are used. The zero value uses none. Limits and defaults are
-// in agent/config.
+// Config selects the peripherals to use. The zero value uses none. Limits and defaults are defined in
+// agent/config.
 type Config struct {
 	PowerFail PowerFail `toml:"power_fail"`
 	Button    Button    `toml:"button"`
 	LED       LED       `toml:"led"`
 }
 
-// Line is a GPIO line. It is not used if Chip is empty.
+// Line identifies a GPIO line. It is unused if Chip is empty.
 type Line struct {
-	Chip      string `toml:"chip"`   // label or device of the chip: "pinctrl-rp1", "gpiochip0"
-	Offset    int    `toml:"line"`   // on the chip; NOT the number of a pin on a header
-	ActiveLow bool   `toml:"active"` // the low level means "on"
-	Pull      string `toml:"pull"`   // resistor of an input: "up", "down", or "" to leave it as it is
+	Chip      string `toml:"chip"`   // chip label or device name: "pinctrl-rp1", "gpiochip0"
+	Offset    int    `toml:"line"`   // offset on the chip, NOT the pin number on a header
+	ActiveLow bool   `toml:"active"` // a low level means "on"
+	Pull      string `toml:"pull"`   // pull resistor of an input: "up", "down", or "" to leave it unchanged
 }
 
-// PowerFail is a line that is active during a power failure: the output of a UPS HAT, or
-// of a supervisor chip before a capacitor.
+// PowerFail is a line that is active during a power failure, such as the output of a UPS HAT or of a
+// supervisor chip in front of a capacitor.
 type PowerFail struct {
 	Line
 	Settle   time.Duration `toml:"settle"`    // how long a new level must be stable
-	OffAfter time.Duration `toml:"off_after"` // how long a stopped agent waits for the power before it switches the gateway off
+	OffAfter time.Duration `toml:"off_after"` // how long a stopped agent waits for power to return before it powers off the gateway
 }
 
 // Button is a line that is active while the button is pressed.
@@ -42,52 +42,52 @@ type Button struct {
 // buttonHold is how long the button must be pressed.
 const buttonHold = 3 * time.Second
 
-// LED is the status LED: a named LED of the kernel, or a line.
+// LED is the status LED: either a named kernel LED or a GPIO line.
 type LED struct {
 	Name string `toml:"name"` // in /sys/class/leds: "ACT", "led0"
 	Line
 }
 
-// EventKind is the kind of an event.
+// EventKind identifies what an Event reports.
 type EventKind string
 
 const (
-	PowerFailed EventKind = "power failed" // now, or before the start
+	PowerFailed EventKind = "power failed" // also sent if the power was already out at startup
 	PowerBack   EventKind = "power back"
 	ButtonHeld  EventKind = "button held" // sent while the button is still pressed
 )
 
-// Event is an event of a line.
+// Event reports a change on an input line.
 type Event struct {
 	Kind EventKind
 	At   time.Time // when the level changed
 }
 
-// eventsPending bounds the events that are not yet received.
+// eventsPending is the capacity of the Events channel.
 const eventsPending = 4
 
-// Board has the open parts of the board. The zero value has none.
+// Board holds the open peripherals. The zero value has none.
 type Board struct {
-	Events chan Event // of the power-fail line and the button
+	Events chan Event // events from the power-fail line and the button
 
-	ctx     context.Context // done at Close
+	ctx     context.Context // canceled by Close
 	cancel  context.CancelFunc
 	parts   sync.WaitGroup
-	release []func()      // close the lines, and restore the LED
-	changed chan struct{} // has a value when pattern has changed
+	release []func()      // close the lines and restore the LED
+	changed chan struct{} // signaled when pattern changes
 
 	mu       sync.Mutex
-	pattern  Pattern // of the LED
+	pattern  Pattern // current LED pattern
 	problems []string
 }
 
-// lineOpener opens a line. release closes it.
+// lineOpener opens a line and returns a function that closes it.
 type lineOpener func(Line) (pin gpio.PinIO, release func(), err error)
 
-// Open opens the configured parts, and watches the lines until Close.
+// Open opens the configured peripherals and watches the input lines until Close is called.
 //
-// Call it before any other file is opened: gpioioctl may close a descriptor that is not
-// its own, see findChips.
+// Call it before opening any other file, because gpioioctl may close a descriptor that it does not own. See
+// findChips.
 func Open(c Config) *Board { return open(c, "/", openLine) }
 
 func open(c Config, root string, openLine lineOpener) *Board {
@@ -120,8 +120,8 @@ func (b *Board) openInput(part string, l Line, openLine lineOpener, watch func(*
 	b.parts.Go(func() { watch(in) })
 }
 
-// setProblem adds a problem to Problems if isPresent is set, and otherwise removes it. The
-// text names the part and the reason.
+// setProblem adds text to Problems if isPresent is true, and removes it otherwise. The text names the
+// peripheral and the reason.
 func (b *Board) setProblem(text string, isPresent bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -133,7 +133,7 @@ func (b *Board) setProblem(text string, isPresent bool) {
 	}
 }
 
-// Problems returns the parts that are configured but don't work now, with the reason.
+// Problems describes each configured peripheral that is currently not working, and why.
 func (b *Board) Problems() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

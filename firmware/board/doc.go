@@ -1,19 +1,17 @@
-// Package board uses the parts of a gateway's board that are not processor or network:
-// a line that signals a power failure, a button, an LED, temperature and voltage sensors,
-// and the disks.
+// Package board drives the peripherals of a gateway's board: a GPIO line that signals a power failure, a
+// button, a status LED, temperature and voltage sensors, and the disks.
 //
-// Begin with [Open] for the lines and the LED, and with [ReadReport] for sensors and disks. All
-// parts are optional. A configured part that does not work is listed by Problems, and
-// the rest continues to work.
+// Use [Open] for the GPIO lines and the LED, and [ReadReport] for sensors and disks. Every peripheral is
+// optional. One that is configured but does not work is listed by Problems and does not affect the others.
 //
-// # Lines
+// # GPIO lines
 //
-// GPIO lines are used through the kernel's character device, with periph.io's gpioioctl.
-// A chip is named by its label ("pinctrl-rp1"), which never changes, or its device
-// ("gpiochip0"), which another kernel may change. A line is named by its offset on the
-// chip. Pin names are not supported, since each model of a board needs its own table.
+// GPIO lines are accessed through the kernel's character device, using periph.io's gpioioctl. A chip is
+// identified by its label ("pinctrl-rp1"), which is stable, or by its device name ("gpiochip0"), which may
+// differ between kernels. A line is identified by its offset on the chip. Pin names are not supported,
+// because they would require a table for every board model.
 //
-// A new level counts after it has been stable for a configured time (Settle, Hold). The
-// kernel reports edges. Its queue may lose one, so each line is also read several times
-// a second.
+// Inputs are debounced: a new level takes effect only after it has been stable for some time (Settle, for the
+// power-fail line). The kernel reports edges, but its queue can drop one, so each line is also polled several
+// times a second.
 package board

@@ -43,17 +43,16 @@ func openLine(l Line) (gpio.PinIO, func(), error) {
 	return p, p.Close, nil
 }
 
-// findChips lets gpioioctl open all chips, once. In two cases gpioioctl closes descriptors
-// that it has not opened, which may be the journal's:
+// findChips has gpioioctl open all chips, once. It works around two cases in which gpioioctl closes
+// descriptors that it did not open, and that could belong to the journal:
 //
-//   - If a chip does not support GPIO v2, gpioioctl keeps two os.Files with the same
-//     descriptor. The garbage collector closes both, and the second close may hit another
-//     file. So checkChip is called first, and if a chip fails, none is opened.
-//   - A chip may have two names: on a Pi 5, Raspberry Pi OS links /dev/gpiochip4 to
-//     gpiochip0. gpioioctl then closes the chip twice, and after that descriptor 0. The
-//     next line would get descriptor 0, for which gpioioctl reports no edges. So Open is
-//     called before other files are opened, and descriptor 0 is restored here. The test
-//     is in cross/e2e/board.
+//   - If a chip does not support GPIO v2, gpioioctl keeps two os.Files for the same descriptor. The garbage
+//     collector closes both, and the second close may hit an unrelated file. To avoid this, checkChip runs
+//     first, and no chip is opened if any of them fails the check.
+//   - A chip may have two names: on a Pi 5, Raspberry Pi OS links /dev/gpiochip4 to gpiochip0. gpioioctl then
+//     closes the chip twice, followed by descriptor 0. The next line to be opened would get descriptor 0, for
+//     which gpioioctl reports no edges. This is why Open must run before other files are opened, and why
+//     descriptor 0 is restored here. The test is in cross/e2e/board.
 var findChips = sync.OnceValue(func() error {
 	paths, _ := filepath.Glob("/dev/gpiochip*") // the pattern is valid
 	for _, path := range paths {
@@ -63,7 +62,7 @@ var findChips = sync.OnceValue(func() error {
 	}
 	stdin, err := unix.FcntlInt(0, unix.F_DUPFD_CLOEXEC, 3)
 	if err != nil {
-		return fmt.Errorf("keeping standard input: %w", err)
+		return fmt.Errorf("duplicating standard input: %w", err)
 	}
 	defer unix.Close(stdin)
 	_, err = driverreg.Init()
@@ -73,7 +72,7 @@ var findChips = sync.OnceValue(func() error {
 	return err
 })
 
-// checkChip returns an error unless a chip supports GPIO v2.
+// checkChip returns an error if the chip does not support GPIO v2.
 func checkChip(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -87,7 +86,7 @@ func checkChip(path string) error {
 	return nil
 }
 
-// findChip returns the chip with this label or device.
+// findChip returns the chip with the given label or device name.
 func findChip(name string) (*gpioioctl.GPIOChip, error) {
 	device := strings.TrimPrefix(name, "/dev/")
 	if real, err := filepath.EvalSymlinks("/dev/" + device); err == nil {
@@ -108,9 +107,9 @@ func findChip(name string) (*gpioioctl.GPIOChip, error) {
 	case len(found) == 1:
 		return found[0], nil
 	case len(have) == 0:
-		return nil, errors.New("this computer has no GPIO chip (/dev/gpiochip*)")
+		return nil, errors.New("this host has no GPIO chip (/dev/gpiochip*)")
 	case len(found) == 0:
-		return nil, fmt.Errorf("there is no such GPIO chip; this computer has %s", strings.Join(have, ", "))
+		return nil, fmt.Errorf("there is no such GPIO chip; this host has %s", strings.Join(have, ", "))
 	}
-	return nil, fmt.Errorf("%d GPIO chips have this label; use the device of one of %s", len(found), strings.Join(have, ", "))
+	return nil, fmt.Errorf("%d GPIO chips have this label; use one of these device names instead: %s", len(found), strings.Join(have, ", "))
 }

@@ -14,8 +14,8 @@ func TestFindChipErrors(t *testing.T) {
 		chips []*gpioioctl.GPIOChip
 		want  string
 	}{
-		{nil, "this computer has no GPIO chip"},
-		{[]*gpioioctl.GPIOChip{{}}, "there is no such GPIO chip; this computer has "},
+		{nil, "this host has no GPIO chip"},
+		{[]*gpioioctl.GPIOChip{{}}, "there is no such GPIO chip; this host has "},
 	} {
 		gpioioctl.Chips = test.chips
 		if _, err := findChip("gpiochip7"); err == nil || !strings.HasPrefix(err.Error(), test.want) {

@@ -10,5 +10,5 @@ import (
 
 func openLine(Line) (gpio.PinIO, func(), error) { return nil, nil, errors.ErrUnsupported }
 
-// Chips needs Linux.
+// Chips is only supported on Linux.
 func Chips() ([]Chip, error) { return nil, errors.ErrUnsupported }

@@ -7,11 +7,11 @@ import (
 )
 
 const (
-	// readInterval is how often a line is read even if no edge is reported.
+	// readInterval is how often a line is polled when no edge is reported.
 	readInterval = 200 * time.Millisecond
-	// unstableMax is how long a line may keep changing before that is a problem.
+	// unstableMax is how long a line may keep toggling before it is reported as a problem.
 	unstableMax = 4 * time.Second
-	// edgePause bounds the CPU time for a line that changes all the time.
+	// edgePause is slept after each edge, to limit the CPU used by a line that toggles constantly.
 	edgePause = time.Millisecond
 	// releaseTime is how long a button must be up to count as released.
 	releaseTime = 50 * time.Millisecond
@@ -20,19 +20,19 @@ const (
 // input is a GPIO line that the board reads.
 type input struct {
 	*Board
-	prefix string // of its problems
+	prefix string // prefix of its problem messages
 	line   Line
 	pin    gpio.PinIO
 }
 
 func (in *input) isActive() bool { return bool(in.pin.Read()) != in.line.ActiveLow }
 
-// await returns when the line has had the wanted level for the time hold, without an
-// edge. since is when that time began. At Close, await returns early.
+// await blocks until the line has been at the wanted level for the duration hold without an edge, and returns
+// the time at which that period began. It returns early if the board is closed.
 func (in *input) await(wantActive bool, hold time.Duration) (since time.Time) {
-	const unstable = "it changes all the time: is it connected? Does it need a pull resistor?"
+	const unstable = "the level keeps changing: is it connected? Does it need a pull resistor?"
 	since = time.Now()
-	lastStable := since // the last end of a wait without an edge
+	lastStable := since // when a wait last ended without an edge
 	for in.ctx.Err() == nil {
 		wait, isReached := readInterval, in.isActive() == wantActive
 		if isReached {
@@ -54,8 +54,8 @@ func (in *input) await(wantActive bool, hold time.Duration) (since time.Time) {
 	return since
 }
 
-// awaitEdge waits for an edge, at most for the time wait. A driver with an error returns
-// at once; awaitEdge then sleeps, so that its caller does not loop without a pause.
+// awaitEdge waits up to wait for an edge. A failing driver returns immediately, in which case awaitEdge
+// sleeps for the remaining time so that its caller does not spin.
 func (in *input) awaitEdge(wait time.Duration) (hadEdge bool) {
 	began := time.Now()
 	if in.pin.WaitForEdge(wait) {
@@ -66,8 +66,7 @@ func (in *input) awaitEdge(wait time.Duration) (hadEdge bool) {
 	return false
 }
 
-// watchPower sends an event for each change of the power-fail line, and at the start if
-// there is no power.
+// watchPower sends an event whenever the power-fail line changes, and at startup if the power is already out.
 func (in *input) watchPower(settle time.Duration) {
 	for hasFailed := true; ; hasFailed = !hasFailed {
 		at := in.await(hasFailed, settle)
@@ -81,11 +80,11 @@ func (in *input) watchPower(settle time.Duration) {
 	}
 }
 
-// watchButton sends an event when the button was held. A button that is pressed at the
-// start must first be released. It may be stuck, or ActiveLow may be wrong, and each
-// start would end with a shutdown.
+// watchButton sends an event each time the button is held down. A button that is already pressed at startup
+// must be released first: it may be stuck, or ActiveLow may be wrong, and the gateway would then shut down
+// after every start.
 func (in *input) watchButton(hold time.Duration) {
-	const stuck = "it is pressed since the start, and is ignored until it is released: is `active` right?"
+	const stuck = "it has been pressed since startup and is ignored until it is released: is `active` set correctly?"
 	in.setProblem(in.prefix+stuck, in.isActive())
 	for {
 		in.await(false, releaseTime)
@@ -96,7 +95,7 @@ func (in *input) watchButton(hold time.Duration) {
 	}
 }
 
-// send sends an event. It returns false after Close.
+// send delivers an event. It returns false if the board has been closed.
 func (b *Board) send(e Event) bool {
 	if b.ctx.Err() != nil {
 		return false

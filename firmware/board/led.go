@@ -11,34 +11,33 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Pattern is a blinking pattern of the status LED. It shows the gateway's state.
+// Pattern is a blink pattern of the status LED, which indicates the gateway's state.
 type Pattern int
 
-// The patterns: the states of a running gateway from the best to the worst, then the
-// shutdown.
+// The patterns list the states of a running gateway from best to worst, followed by the shutdown states.
 //
-// No pattern is always on, since the LED of a gateway that hangs may stay on. If the LED
-// is dark, the gateway is off, and its power can be cut.
+// No pattern is permanently on, because the LED of a hung gateway may be stuck on. If the LED stays dark, the
+// gateway is off and can safely be unplugged.
 const (
 	Dark         Pattern = iota // before the first Show
 	OK                          // on, with a short gap every 3 s
-	NoUplink                    // the centre is unreachable: one flash, pause
-	Site                        // a problem of the site: two flashes, pause
-	Card                        // a problem of the card: three flashes, pause
+	NoUplink                    // the upstream is unreachable: one blink, pause
+	Site                        // a site problem: two blinks, pause
+	Card                        // a disk problem: three blinks, pause
 	Failing                     // any other problem: fast blinking
 	ShuttingDown                // one second on, one off
-	SafeToCut                   // the power can be cut: dark, with a short flash every 5 s
+	SafeToCut                   // power can be cut: dark, with a short blink every 5 s
 )
 
 const (
-	short = 150 * time.Millisecond // the shortest change that is always seen
+	short = 150 * time.Millisecond // the shortest change that is reliably visible
 	flash = 200 * time.Millisecond
-	gap   = 300 * time.Millisecond  // between two flashes
-	pause = 1500 * time.Millisecond // between two groups of flashes
+	gap   = 300 * time.Millisecond  // between two blinks
+	pause = 1500 * time.Millisecond // between two groups of blinks
 )
 
-// patterns has the name of each pattern, and its steps: on, off, on, off… They are
-// repeated.
+// patterns holds the name of each pattern and the durations of its steps, which alternate between on and off
+// and repeat.
 var patterns = [...]struct {
 	name  string
 	steps []time.Duration
@@ -55,7 +54,7 @@ var patterns = [...]struct {
 
 func (p Pattern) String() string { return patterns[p].name }
 
-// Show shows a pattern from now on. After ShuttingDown, only SafeToCut is accepted.
+// Show switches the LED to pattern p. After ShuttingDown, only SafeToCut is accepted.
 func (b *Board) Show(p Pattern) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -73,14 +72,14 @@ func (b *Board) Shown() Pattern {
 	return b.pattern
 }
 
-// lightSwitch switches the LED.
+// lightSwitch turns the LED on or off.
 type lightSwitch func(on bool) error
 
 func (b *Board) openLED(l LED, root string, openLine lineOpener) {
 	setLight, release, err := openLight(l, root, openLine)
 	if err == nil {
 		b.release = append(b.release, func() {
-			_ = setLight(false) // release also after an error
+			_ = setLight(false) // release the LED even if this fails
 			release()
 		})
 		err = setLight(false)
@@ -129,11 +128,10 @@ func openLight(l LED, root string, openLine lineOpener) (setLight lightSwitch, r
 	return setLight, release, nil
 }
 
-// ledsDir has a folder for each named LED.
+// ledsDir contains a directory for each named LED.
 const ledsDir = "sys/class/leds"
 
-// openNamedLED removes the LED's trigger, which switches it. release sets the trigger
-// again.
+// openNamedLED takes control of the LED by removing its kernel trigger. release restores the trigger.
 func openNamedLED(dir string) (setLight lightSwitch, release func(), err error) {
 	brightness, trigger := filepath.Join(dir, "brightness"), filepath.Join(dir, "trigger")
 	brightest, oldTrigger := read(dir, "max_brightness"), ledTrigger(dir)
@@ -147,8 +145,7 @@ func openNamedLED(dir string) (setLight lightSwitch, release func(), err error) 
 	return setLight, func() { _ = os.WriteFile(trigger, []byte(oldTrigger), 0) }, err
 }
 
-// ledTrigger returns an LED's trigger. The file lists all triggers, the current one in
-// brackets.
+// ledTrigger returns an LED's current trigger. The file lists all triggers, with the current one in brackets.
 func ledTrigger(dir string) string {
 	_, after, _ := strings.Cut(read(dir, "trigger"), "[")
 	trigger, _, _ := strings.Cut(after, "]")

@@ -11,8 +11,7 @@ import (
 	"periph.io/x/conn/v3/gpio"
 )
 
-// record returns the light of an LED during the time d, one character for each 50 ms: #
-// is on, . is off.
+// record samples an LED for the duration d and returns one character per 50 ms: # for on, . for off.
 func record(f *fakeChip, offset int, d time.Duration) string {
 	var b strings.Builder
 	for range d / (50 * ms) {

@@ -15,17 +15,17 @@ import (
 
 const ms = time.Millisecond
 
-// fakeChip is a GPIO chip with the name "fake". Create it within synctest.Test, whose
-// clock its lines need.
+// fakeChip is a GPIO chip named "fake". Create it inside synctest.Test, because its lines rely on the fake
+// clock.
 type fakeChip struct {
 	*testing.T
 	pins     map[int]gpio.PinIO // by offset
-	released int                // lines
+	released int                // number of lines released
 }
 
 func newFakeChip(t *testing.T) *fakeChip { return &fakeChip{T: t, pins: map[int]gpio.PinIO{}} }
 
-// pin returns a line, and creates it if it is new.
+// pin returns a line, creating it on first use.
 func (f *fakeChip) pin(offset int) *gpiotest.Pin {
 	if f.pins[offset] == nil {
 		f.pins[offset] = &gpiotest.Pin{N: "fake", Num: offset, EdgesChan: make(chan gpio.Level)}
@@ -44,26 +44,26 @@ func (f *fakeChip) openLine(l Line) (gpio.PinIO, func(), error) {
 	return f.pins[l.Offset], func() { f.released++ }, nil
 }
 
-// openBoard opens a board with lines of this chip. It is closed at the end of the test.
+// openBoard opens a board that uses this chip's lines. It is closed when the test ends.
 func (f *fakeChip) openBoard(c Config) *Board {
 	b := open(c, f.TempDir(), f.openLine)
 	f.Cleanup(func() {
 		b.Close()
 		if f.released != len(f.pins) {
-			f.Errorf("Close has released %d of %d lines", f.released, len(f.pins))
+			f.Errorf("Close released %d of %d lines", f.released, len(f.pins))
 		}
 	})
 	synctest.Wait()
 	return b
 }
 
-// setLevel changes the level of a line, with an edge.
+// setLevel changes the level of a line and reports an edge.
 func (f *fakeChip) setLevel(offset int, l gpio.Level) {
 	f.pin(offset).EdgesChan <- l
 	synctest.Wait()
 }
 
-// expectNoEvent fails the test if there is an event during the time d.
+// expectNoEvent fails the test if an event arrives within d.
 func expectNoEvent(t *testing.T, b *Board, d time.Duration) {
 	t.Helper()
 	select {
@@ -73,7 +73,7 @@ func expectNoEvent(t *testing.T, b *Board, d time.Duration) {
 	}
 }
 
-// expectEvent fails the test unless the next event comes after the time hold.
+// expectEvent fails the test unless the next event is of the given kind and arrives after hold.
 func expectEvent(t *testing.T, b *Board, kind EventKind, hold time.Duration) {
 	t.Helper()
 	began := time.Now()
@@ -98,11 +98,11 @@ func button() Config {
 
 func TestPowerFailEvents(t *testing.T) {
 	for name, test := range map[string]struct {
-		pull   string // sets the level at the start
-		low    bool   // the low level means a power failure
+		pull   string // determines the initial level
+		low    bool   // a low level means a power failure
 		events func(t *testing.T, f *fakeChip, b *Board)
 	}{
-		"power fails and is back": {"up", true, func(t *testing.T, f *fakeChip, b *Board) {
+		"power fails and returns": {"up", true, func(t *testing.T, f *fakeChip, b *Board) {
 			expectNoEvent(t, b, time.Minute)
 			f.setLevel(4, gpio.Low)
 			expectEvent(t, b, PowerFailed, 50*ms)
@@ -114,7 +114,7 @@ func TestPowerFailEvents(t *testing.T) {
 			f.setLevel(4, gpio.High)
 			expectEvent(t, b, PowerFailed, 50*ms)
 		}},
-		"no power at the start": {"down", true, func(t *testing.T, f *fakeChip, b *Board) { expectEvent(t, b, PowerFailed, 50*ms) }},
+		"no power at startup": {"down", true, func(t *testing.T, f *fakeChip, b *Board) { expectEvent(t, b, PowerFailed, 50*ms) }},
 		"contact bounces": {"up", true, func(t *testing.T, f *fakeChip, b *Board) {
 			for i := range 5 {
 				time.Sleep(20 * ms)
@@ -123,7 +123,7 @@ func TestPowerFailEvents(t *testing.T) {
 			expectEvent(t, b, PowerFailed, 50*ms)
 			expectNoEvent(t, b, time.Minute)
 		}},
-		"power is back within the settle time": {"up", true, func(t *testing.T, f *fakeChip, b *Board) {
+		"power returns within the settle time": {"up", true, func(t *testing.T, f *fakeChip, b *Board) {
 			for range 3 {
 				f.setLevel(4, gpio.Low)
 				time.Sleep(49 * ms)
@@ -160,7 +160,7 @@ func TestUnstableLineIsAProblem(t *testing.T) {
 			f.setLevel(4, i%2 == 1)
 			time.Sleep(20 * ms)
 		}
-		if p := b.Problems(); len(p) != 1 || !strings.HasPrefix(p[0], "power fail: line 4 of fake: it changes all the time") {
+		if p := b.Problems(); len(p) != 1 || !strings.HasPrefix(p[0], "power fail: line 4 of fake: the level keeps changing") {
 			t.Errorf("while the level changes: got problems %v, want one", p)
 		}
 		expectNoEvent(t, b, 10*time.Second)
@@ -170,17 +170,17 @@ func TestUnstableLineIsAProblem(t *testing.T) {
 	})
 }
 
-// brokenLine is a line whose WaitForEdge returns at once.
+// brokenLine is a line whose WaitForEdge returns immediately.
 type brokenLine struct {
 	gpiotest.Pin
 	edge  bool         // the result of WaitForEdge
-	waits atomic.Int64 // calls of WaitForEdge
+	waits atomic.Int64 // number of WaitForEdge calls
 }
 
 func (b *brokenLine) WaitForEdge(time.Duration) bool { b.waits.Add(1); return b.edge }
 
-// A driver with an error, or a line that is not connected, must not use much CPU time.
-// If the level can be read, events are still sent.
+// A failing driver or a disconnected line must not use much CPU. Events are still sent as long as the level
+// can be read.
 func TestBrokenLineUsesLittleCPU(t *testing.T) {
 	for edge, waitsMax := range map[bool]int64{false: 10, true: 1001} {
 		synctest.Test(t, func(t *testing.T) {
@@ -239,15 +239,15 @@ func TestButtonMustBeHeld(t *testing.T) {
 	})
 }
 
-// Otherwise a button that is stuck would switch the gateway off at each start.
+// Otherwise a stuck button would power off the gateway after every start.
 func TestButtonPressedAtStartIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, c := newFakeChip(t), button()
 		c.Button.Pull = "down"
 		b := f.openBoard(c)
 		expectNoEvent(t, b, time.Hour)
-		if p := b.Problems(); len(p) != 1 || !strings.Contains(p[0], "pressed since the start") {
-			t.Fatalf("got problems %v, want that the button is pressed since the start", p)
+		if p := b.Problems(); len(p) != 1 || !strings.Contains(p[0], "pressed since startup") {
+			t.Fatalf("got problems %v, want one about a button pressed since startup", p)
 		}
 		f.setLevel(7, gpio.High)
 		expectNoEvent(t, b, time.Second)

@@ -13,8 +13,8 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Report is the state of a board. Values that the board does not report are left out.
-// Scripts read its JSON, also as a part of the gateway's status.
+// Report describes the state of a board. Values that the board does not provide are omitted. Scripts depend
+// on its JSON form, which is also part of the gateway's status.
 type Report struct {
 	Model        string        `json:"model,omitempty"`
 	Serial       string        `json:"serial,omitempty"`
@@ -23,10 +23,10 @@ type Report struct {
 	Disks        []Disk        `json:"disks"`
 
 	bootID string
-	uptime float64 // seconds since boot; setting the clock does not change it
+	uptime float64 // seconds since boot; unaffected by clock changes
 }
 
-// Temperature is one sensor.
+// Temperature is the reading of one sensor.
 type Temperature struct {
 	Zone    string  `json:"zone"` // thermal_zone0
 	Type    string  `json:"type"` // cpu-thermal
@@ -36,7 +36,7 @@ type Temperature struct {
 // Supply is the state of a Raspberry Pi's supply voltage.
 type Supply struct {
 	UnderVoltage     bool `json:"under_voltage"`
-	UnderVoltageOnce bool `json:"under_voltage_once"` // since the agent was started
+	UnderVoltageOnce bool `json:"under_voltage_once"` // at any time since the agent started
 }
 
 // Kinds of disks.
@@ -46,39 +46,39 @@ const (
 	Other = "other" // USB, NVMe, SATA, virtio
 )
 
-// Use of an eMMC's spare blocks (pre_eol_info).
+// Values of an eMMC's pre_eol_info, which tells how many of its spare blocks are used.
 const (
 	PreEOLNormal  = "normal"
-	PreEOLWarning = "warning" // 80 % are used
-	PreEOLUrgent  = "urgent"  // 90 % are used
+	PreEOLWarning = "warning" // 80% used
+	PreEOLUrgent  = "urgent"  // 90% used
 )
 
-// Disk is a block device, usually the card.
+// Disk is a block device, usually an SD card.
 type Disk struct {
 	Device string `json:"device"` // mmcblk0, nvme0n1
 	Kind   string `json:"kind"`
 	Bytes  int64  `json:"bytes"`
-	Stick  bool   `json:"usb_stick,omitempty"` // removable and on USB: a stick, or a card in a reader
-	CID    string `json:"cid,omitempty"`       // the card's identification register
+	Stick  bool   `json:"usb_stick,omitempty"` // removable USB device: a stick, or an SD card in a reader
+	CID    string `json:"cid,omitempty"`       // the card identification register
 	Name   string `json:"name,omitempty"`
 	Serial string `json:"serial,omitempty"`
-	// LifeA and LifeB are how much of its life an eMMC has used, for its two kinds of
-	// memory, rounded up to tens. 110 is more than its life; 0 is unknown.
+	// LifeA and LifeB are the percentage of its lifetime that an eMMC has used, for each of its two memory
+	// types, rounded up to a multiple of ten. 110 means that the lifetime is exceeded, and 0 means unknown.
 	LifeA  int    `json:"life_used_a_percent,omitempty"`
 	LifeB  int    `json:"life_used_b_percent,omitempty"`
 	PreEOL string `json:"pre_eol,omitempty"`
-	// WriteProtected: the kernel refuses writes. The card's lock is on, or the card is
-	// worn out and has become read-only.
+	// WriteProtected is set if the kernel rejects writes, either because the SD card's lock switch is on or
+	// because the disk has worn out and become read-only.
 	WriteProtected bool  `json:"write_protected,omitempty"`
 	BytesWritten   int64 `json:"bytes_written_since_boot"`
-	// WrittenTotal is the total, and Recent has the bytes of the last one to two days of
-	// running. Wear.Count sets both.
+	// WrittenTotal is the number of bytes written across all boots. Recent covers the last one to two days of
+	// uptime. Both are set by Wear.Count.
 	WrittenTotal int64    `json:"bytes_written_counted,omitempty"`
 	Recent       *Written `json:"written_lately,omitempty"`
 }
 
-// ID returns a name that never changes, for the records of its wear. It is "" if the disk
-// has neither a CID nor a serial number.
+// ID returns a stable identifier under which the disk's wear is tracked. It returns "" if the disk has
+// neither a CID nor a serial number.
 func (d *Disk) ID() string {
 	switch {
 	case d.CID != "":
@@ -89,14 +89,14 @@ func (d *Disk) ID() string {
 	return ""
 }
 
-// IsCard reports whether the disk is flash of little endurance: an SD card, an eMMC or a USB stick.
+// IsCard reports whether the disk is low-endurance flash: an SD card, an eMMC or a USB stick.
 func (d *Disk) IsCard() bool { return d.Kind == SD || d.Kind == EMMC || d.Stick }
 
 // LifeUsed returns the greater of LifeA and LifeB.
 func (d *Disk) LifeUsed() int { return max(d.LifeA, d.LifeB) }
 
-// ReadReport returns the state of the board. It reads some tens of small files of the kernel, and
-// needs no special rights. Only tests use another root than "/".
+// ReadReport returns the state of the board. It reads a few dozen small sysfs and procfs files and needs no
+// special permissions. root is "/" except in tests.
 func ReadReport(root string) *Report {
 	r := &Report{
 		Model:  cmp.Or(read(root, "proc/device-tree/model"), read(root, "sys/class/dmi/id/product_name")),
@@ -126,14 +126,15 @@ func ReadReport(root string) *Report {
 	return r
 }
 
-// celsiusMax: higher temperatures come from a sensor that is not connected, and are ignored.
+// celsiusMax bounds plausible temperatures. Readings beyond it come from a disconnected sensor and are
+// ignored.
 const celsiusMax = 200
 
-// virtual matches block devices that are ignored: RAM disks, image files, layers over
-// other disks, optical drives, and an eMMC's boot areas.
+// virtual matches the block devices to ignore: RAM disks, image files, devices layered on other disks,
+// optical drives, and the boot areas of an eMMC.
 var virtual = regexp.MustCompile(`^(ram|loop|zram|dm-|md|sr|fd|nbd)\d|^mmcblk\d+(boot\d+|rpmb|gp\d+)$`)
 
-// sectorBytes is the unit of sizes in sysfs, for every device.
+// sectorBytes is the unit in which sysfs reports sizes, regardless of the device.
 const sectorBytes = 512
 
 func readDisk(dir string) Disk {
@@ -160,11 +161,13 @@ func readDisk(dir string) Disk {
 	return d
 }
 
-// DiskOf returns the disk that holds a folder, also below encryption, logical volumes and loop devices. Its Device is ""
-// for a folder in RAM, on an overlay, on the network or on several disks.
+// DiskOf returns the disk that holds a directory, looking through encryption, logical volumes and loop
+// devices. The result's Device is "" if the directory is in RAM, on an overlay, on the network, or spread
+// over several disks.
 func DiskOf(folder string) Disk { return diskOf("/", folder) }
 
-// layersMax ends the search in a container, where the path of a backing file may lead to the loop device itself.
+// layersMax bounds the search. In a container, the path of a backing file may lead back to the loop device
+// itself.
 const layersMax = 8
 
 func diskOf(root, folder string) Disk {
@@ -188,7 +191,8 @@ func diskOf(root, folder string) Disk {
 	return Disk{}
 }
 
-// blockDeviceOf returns the sysfs folder of a file's block device. For a file without such a device, that folder does not exist.
+// blockDeviceOf returns the sysfs directory of the block device that holds file. If there is no such device,
+// the returned directory does not exist.
 func blockDeviceOf(root, file string) string {
 	var s sys.Stat // no device has the number 0:0
 	if info, err := os.Stat(file); err == nil {
@@ -198,7 +202,7 @@ func blockDeviceOf(root, file string) string {
 	if _, err := os.Stat(dir); err == nil {
 		return dir
 	}
-	// btrfs makes up device numbers. The source of the innermost mount names the device.
+	// btrfs reports synthetic device numbers, so use the source of the innermost mount instead.
 	file, _ = filepath.Abs(file)
 	if path, err := filepath.EvalSymlinks(file); err == nil {
 		file = path
@@ -214,7 +218,7 @@ func blockDeviceOf(root, file string) string {
 	if !strings.HasPrefix(source, "/dev/") {
 		return dir
 	}
-	if path, err := filepath.EvalSymlinks(filepath.Join(root, source)); err == nil { // /dev/mapper has links
+	if path, err := filepath.EvalSymlinks(filepath.Join(root, source)); err == nil { // /dev/mapper entries are symlinks
 		source = path
 	}
 	return filepath.Join(root, "sys/class/block", filepath.Base(source))
@@ -223,11 +227,11 @@ func blockDeviceOf(root, file string) string {
 // NamedLED is an LED in /sys/class/leds.
 type NamedLED struct {
 	Name    string `json:"name"`
-	Trigger string `json:"trigger,omitempty"` // the events that switch it: mmc0, heartbeat
+	Trigger string `json:"trigger,omitempty"` // the kernel events that drive it: mmc0, heartbeat
 }
 
-// LEDs returns the named LEDs. LEDs without a device are left out, since they don't exist
-// on the board: a Raspberry Pi's kernel has two, "mmc0" and "default-on".
+// LEDs returns the named LEDs. It omits LEDs without a device, because they do not physically exist. A
+// Raspberry Pi's kernel has two of those, "mmc0" and "default-on".
 func LEDs(root string) []NamedLED {
 	list := []NamedLED{}
 	for _, device := range entries(root, ledsDir+"/*/device") {
@@ -242,8 +246,8 @@ func entries(root, pattern string) []string {
 	return list
 }
 
-// read returns a value of sysfs or procfs, "" if there is none. Some values come from a
-// chip, so all characters but printable ASCII are removed.
+// read returns a sysfs or procfs value, or "" if there is none. Some values come straight from a chip, so
+// everything except printable ASCII is removed.
 func read(dir, name string) string {
 	text, _ := os.ReadFile(filepath.Join(dir, name))
 	return strings.TrimSpace(strings.Map(func(r rune) rune {
@@ -254,8 +258,9 @@ func read(dir, name string) string {
 	}, string(text)))
 }
 
-// HardwareID returns the serial number of the board, or else the permanent MAC address of the first built-in network interface.
-// It returns "" without either, as in most containers. root is as in ReadReport.
+// HardwareID returns the board's serial number or, failing that, the permanent MAC address of the first
+// built-in network interface. It returns "" if there is neither, as in most containers. root is as in
+// ReadReport.
 func HardwareID(root string) string {
 	if serial := read(root, "proc/device-tree/serial-number"); serial != "" {
 		return serial

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// writeFiles creates files like those of sysfs and procfs.
+// writeFiles creates a fake sysfs and procfs tree.
 func writeFiles(t *testing.T, files map[string]string) (root string) {
 	t.Helper()
 	root = t.TempDir()
@@ -117,24 +117,24 @@ func TestDiskOf(t *testing.T) {
 	}
 	number := fmt.Sprintf("sys/dev/block/%d:%d", unix.Major(uint64(s.Dev)), unix.Minor(uint64(s.Dev)))
 	for name, test := range map[string]struct {
-		device string // with the number of the folder
-		source string // of the folder's mount
+		device string // the device that gets the directory's device number
+		source string // source of the directory's mount
 		want   string
 		isCard bool
 	}{
-		"a card":               {device: "mmcblk0", want: "mmcblk0", isCard: true},
-		"its partition":        {device: "mmcblk0/mmcblk0p4", want: "mmcblk0", isCard: true},
-		"encrypted":            {device: "dm-0", want: "mmcblk0", isCard: true},
-		"LVM on that":          {device: "dm-1", want: "mmcblk0", isCard: true},
-		"an image file":        {device: "loop0", want: "mmcblk0", isCard: true},
-		"btrfs":                {source: "/dev/mmcblk0p4", want: "mmcblk0", isCard: true},
-		"encrypted btrfs":      {source: "/dev/mapper/data", want: "mmcblk0", isCard: true},
-		"a USB stick":          {device: "usb1/sdb", want: "sdb", isCard: true},
-		"an SSD on USB":        {device: "usb1/sdc", want: "sdc"},
-		"an SSD in a hot slot": {device: "sda", want: "sda"},
-		"RAID":                 {device: "md0"},
-		"a loop in itself":     {device: "loop1"},
-		"tmpfs":                {source: "tmpfs"},
+		"an SD card":                     {device: "mmcblk0", want: "mmcblk0", isCard: true},
+		"its partition":                  {device: "mmcblk0/mmcblk0p4", want: "mmcblk0", isCard: true},
+		"encrypted":                      {device: "dm-0", want: "mmcblk0", isCard: true},
+		"LVM on that":                    {device: "dm-1", want: "mmcblk0", isCard: true},
+		"an image file":                  {device: "loop0", want: "mmcblk0", isCard: true},
+		"btrfs":                          {source: "/dev/mmcblk0p4", want: "mmcblk0", isCard: true},
+		"encrypted btrfs":                {source: "/dev/mapper/data", want: "mmcblk0", isCard: true},
+		"a USB stick":                    {device: "usb1/sdb", want: "sdb", isCard: true},
+		"an SSD on USB":                  {device: "usb1/sdc", want: "sdc"},
+		"an SSD in a hot-swap bay":       {device: "sda", want: "sda"},
+		"RAID":                           {device: "md0"},
+		"a loop device backed by itself": {device: "loop1"},
+		"tmpfs":                          {source: "tmpfs"},
 	} {
 		root := writeFiles(t, map[string]string{
 			"sys/devices/mmcblk0/device/type": "SD", "sys/devices/mmcblk0/mmcblk0p4/partition": "4", "dev/dm-0": "",
@@ -161,7 +161,7 @@ func TestDiskOf(t *testing.T) {
 			}
 		}
 		if got := diskOf(root, data); got.Device != test.want || got.IsCard() != test.isCard {
-			t.Errorf("%s: got %+v, want %q, a card: %t", name, got, test.want, test.isCard)
+			t.Errorf("%s: got %+v, want %q, low endurance: %t", name, got, test.want, test.isCard)
 		}
 	}
 	if got := DiskOf("/proc"); got.Device != "" {

@@ -1,20 +1,20 @@
 package board
 
-// Written is how much was written to a disk.
+// Written is the amount written to a disk over some period.
 type Written struct {
-	Seconds float64 `json:"seconds"` // of running
+	Seconds float64 `json:"seconds"` // length of the period, in uptime
 	Bytes   int64   `json:"bytes"`
-	Journal int64   `json:"journal_bytes"` // the journal's part of Bytes
+	Journal int64   `json:"journal_bytes"` // the part of Bytes that the journal wrote
 }
 
 const (
 	daySeconds = 24 * 60 * 60
-	// projectMin is how long a disk must be counted before PerDay is known. An import, or
-	// the first replicas of a new gateway, should cause no warning.
+	// projectMin is how long a disk must be observed before PerDay gives an estimate, so that an import or
+	// the initial replication to a new gateway does not trigger a warning.
 	projectMin = daySeconds / 4
 )
 
-// PerDay returns the bytes per day at this rate, and -1 while it is unknown.
+// PerDay extrapolates the write rate to bytes per day. It returns -1 if there is not enough data yet.
 func (w *Written) PerDay() float64 {
 	if w == nil || w.Seconds < projectMin {
 		return -1
@@ -22,34 +22,34 @@ func (w *Written) PerDay() float64 {
 	return float64(w.Bytes) * daySeconds / w.Seconds
 }
 
-// Wear counts the bytes that were written to a disk in this gateway, over all boots. SD cards
-// don't report their wear, so this is the only measure of it.
+// Wear counts the bytes written to a disk in this gateway, across reboots. SD cards do not report their wear,
+// so this is the only way to estimate it.
 //
-// Days are days of running, measured by the time since boot. The clock can't be used:
-// without a battery it starts in the past, and is then set forward by years.
+// Days are measured in accumulated uptime. The wall clock is unusable for this: without a battery it starts
+// in the past and later jumps forward by years.
 type Wear struct {
 	count
-	// Values of the last call of Count.
+	// State as of the last call to Count.
 	Boot      string  `json:"boot"`       // boot ID
 	SinceBoot int64   `json:"since_boot"` // bytes
 	Up        float64 `json:"up"`         // seconds since boot
-	// Days has the counts at the start of the last two days of running.
+	// Days holds the totals at the start of each of the last two days of uptime.
 	Days [2]count `json:"days"`
 }
 
-// count has the totals at one moment.
+// count is a snapshot of the totals.
 type count struct {
-	Age   float64 `json:"age"` // seconds of running
+	Age   float64 `json:"age"` // accumulated uptime in seconds
 	Bytes int64   `json:"bytes"`
-	Own   int64   `json:"own"` // bytes of the journal
+	Own   int64   `json:"own"` // bytes written by the journal
 }
 
-// Count adds the bytes that were written to the disk since the last call, and sets the
-// totals in d. journal is how many of these bytes the journal wrote.
+// Count adds the bytes written to the disk since the last call, and stores the totals in d. journal is how
+// many of those bytes the journal wrote.
 //
-// During a boot the kernel's count only grows. If it is lower, the card was removed and
-// inserted again, and its count began at zero. Bytes written after the last call of a
-// boot are not counted: about a minute's.
+// The kernel's counter only grows within one boot. If it has dropped, the SD card was removed and reinserted,
+// and the counter restarted at zero. Bytes written between the last call and a shutdown, about a minute's
+// worth, are not counted.
 func (w *Wear) Count(d *Disk, r *Report, journal int64) {
 	if r.bootID != w.Boot {
 		w.Boot, w.SinceBoot, w.Up = r.bootID, 0, 0

@@ -8,17 +8,17 @@ import (
 
 const hour = 3600
 
-// Over random boots and calls of Count, each byte is counted once.
+// Each byte is counted exactly once, across random reboots and calls to Count.
 func TestWearCountsEachByteOnce(t *testing.T) {
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		var w Wear
 		var want int64
 		for boot := range 1 + r.IntN(5) {
-			var since int64 // bytes since the kernel's count began
+			var since int64 // bytes since the kernel's counter was reset
 			for call := range 1 + r.IntN(6) {
 				written := r.Int64N(1000)
-				if r.IntN(5) == 0 { // the card was removed and inserted again
+				if r.IntN(5) == 0 { // the SD card was removed and reinserted
 					since, written = 0, min(written, since/2)
 				}
 				since, want = since+written, want+written
@@ -32,7 +32,7 @@ func TestWearCountsEachByteOnce(t *testing.T) {
 	}
 }
 
-// At a steady load, the rates are right at every call of Count, also after reboots.
+// Under a steady load, the rates are correct at every call to Count, including after reboots.
 func TestWearOfSteadyLoad(t *testing.T) {
 	const perHour = 1 << 20 // bytes; the journal writes half of them
 	var w Wear

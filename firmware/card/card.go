@@ -1,13 +1,15 @@
-// Package card prepares a card with Raspberry Pi OS, so that its next boot installs the gateway without a network.
+// Package card prepares a Raspberry Pi OS SD card so that its next boot installs the gateway, without needing
+// a network.
 //
-// It only adds files to the card's FAT partition, which every computer can write:
+// It only adds files to the SD card's FAT partition, which every operating system can write to:
 //
-//	vendor-data                the trigger: cloud-init starts cistern/setup at each boot, if that exists
-//	cistern/setup              installs and configures, then deletes the folder
-//	cistern/cistern_ARCH.deb   the package, for each architecture
+//	vendor-data                the trigger: makes cloud-init run cistern/setup on every boot, if it exists
+//	cistern/setup              installs and configures the gateway, then deletes the directory
+//	cistern/cistern_ARCH.deb   the package, one per architecture
 //	cistern/site/              the files for /etc/cistern
 //
-// Raspberry Pi Imager never writes vendor-data, so its settings stay. firmware/README.md has the reasons.
+// Raspberry Pi Imager never writes vendor-data, so its customizations are preserved. See firmware/README.md
+// for the rationale.
 package card
 
 import (
@@ -26,8 +28,8 @@ import (
 //go:embed setup
 var setup []byte
 
-// trigger only queues a unit. A boothook runs before the system is up, and must not wait for it. The unit exists after the
-// first installation.
+// trigger only queues a systemd unit, because a boothook runs before the system is up and must not wait for
+// it. The unit exists once the package has been installed; until then a transient one is used.
 const trigger = `#cloud-boothook
 #!/bin/sh
 [ ! -e /boot/firmware/cistern/setup ] || systemctl --no-block start cistern-card 2>/dev/null || systemd-run --no-block -u cistern-card sh /boot/firmware/cistern/setup
@@ -38,24 +40,25 @@ const (
 	folder      = "cistern"
 	setupFile   = folder + "/setup"
 	triggerFile = "vendor-data"
-	// UserDataFile has cloud-init's settings: user, SSH key, time zone.
+	// UserDataFile holds the cloud-init configuration: user, SSH key, time zone.
 	UserDataFile = "user-data"
 )
 
-// ErrWrongSystem means that cloud-init would not start the setup script.
-var ErrWrongSystem = errors.New(`not the drive "bootfs" of Raspberry Pi OS with cloud-init: ` +
-	"flash Raspberry Pi OS Lite (Trixie) of 24 November 2025 or later, not the legacy one, and plug the card in again")
+// ErrWrongSystem means that the installed system has no cloud-init to run the setup script.
+var ErrWrongSystem = errors.New(`not the "bootfs" drive of Raspberry Pi OS with cloud-init: ` +
+	"flash Raspberry Pi OS Lite (Trixie) from 24 November 2025 or later, not the legacy image, and reinsert the SD card")
 
-// Content names the files for a card by their paths on this computer.
+// Content lists the files to put on an SD card, as paths on this host.
 type Content struct {
-	Packages  map[string]string // by Debian's architecture
-	Site      map[string]string // by the name below /etc/cistern, with slashes
-	UserData  string            // replaces the settings of Raspberry Pi Imager; "" for none
-	Downgrade bool              // install the package also if the gateway has a newer one
+	Packages  map[string]string // keyed by Debian architecture
+	Site      map[string]string // keyed by slash-separated path under /etc/cistern
+	UserData  string            // replaces the customizations of Raspberry Pi Imager; "" for none
+	Downgrade bool              // install the package even if the gateway has a newer version
 }
 
-// Write adds c to a card. place is the mounted FAT partition, or an image file of the whole card. It replaces the folder of an
-// earlier Write. hasBooted reports whether the card seems to have booted without the trigger: cloud-init may then ignore it.
+// Write adds c to an SD card, replacing the directory from any earlier Write. place is either the mounted FAT
+// partition or an image file of the whole SD card. hasBooted reports whether the SD card appears to have
+// booted before it had the trigger, in which case cloud-init may ignore the trigger.
 func Write(place string, c Content) (hasBooted bool, err error) {
 	files, err := c.read()
 	if err != nil {
@@ -74,7 +77,7 @@ func Write(place string, c Content) (hasBooted bool, err error) {
 	return hasBooted, nil
 }
 
-// read returns the contents of all files but the setup script, by their names on the partition.
+// read returns the contents of every file except the setup script, keyed by name on the partition.
 func (c *Content) read() (files map[string][]byte, err error) {
 	paths, folded := map[string]string{}, map[string]string{}
 	for arch, file := range c.Packages {
@@ -82,10 +85,10 @@ func (c *Content) read() (files map[string][]byte, err error) {
 	}
 	for name, file := range c.Site {
 		if other, found := folded[strings.ToLower(name)]; found {
-			return nil, fmt.Errorf("%s and %s are one name on the card, whose file system ignores case: rename one", name, other)
+			return nil, fmt.Errorf("%s and %s collide on the SD card, whose file system ignores case: rename one", name, other)
 		}
 		if !isValidName(name) {
-			return nil, fmt.Errorf("%q can't be a name on the card: use letters, digits, and . _ - + @", name)
+			return nil, fmt.Errorf("%q is not a valid file name on the SD card: use letters, digits, and . _ - + @", name)
 		}
 		folded[strings.ToLower(name)], paths[folder+"/site/"+name] = name, file
 	}
@@ -102,13 +105,13 @@ func (c *Content) read() (files map[string][]byte, err error) {
 		}
 	}
 	if bytes.Contains(files[UserDataFile], []byte("ssh_authorized_keys")) {
-		files["ssh"] = nil // Raspberry Pi OS starts its SSH server only with this file
+		files["ssh"] = nil // Raspberry Pi OS starts its SSH server only if this file exists
 	}
 	return files, nil
 }
 
-// isValidName reports whether a path arrives unchanged. FAT removes dots and spaces at the end of a name, and Linux mounts it with
-// another character set than UTF-8.
+// isValidName reports whether a path survives the trip to the gateway unchanged. FAT strips trailing dots and
+// spaces from a name, and Linux mounts it with a character set other than UTF-8.
 func isValidName(name string) bool {
 	isInvalid := func(r rune) bool { return r < ' ' || r > '~' || strings.ContainsRune(`\:*?"<>|[]`, r) }
 	for part := range strings.SplitSeq(name, "/") {
@@ -119,7 +122,7 @@ func isValidName(name string) bool {
 	return fs.ValidPath(name) && !strings.HasPrefix(path.Base(name), "._")
 }
 
-// inspect returns an error if the trigger would not work, or would replace a file of somebody else.
+// inspect returns an error if the trigger would not work or would overwrite someone else's file.
 func inspect(d drive) (hasBooted bool, err error) {
 	if _, err := d.read("meta-data"); errors.Is(err, fs.ErrNotExist) {
 		return false, ErrWrongSystem
@@ -128,14 +131,14 @@ func inspect(d drive) (hasBooted bool, err error) {
 	}
 	existing, _ := d.read(triggerFile)
 	if len(existing) > 0 && !bytes.Contains(existing, []byte(setupFile)) {
-		return false, fmt.Errorf("it has a file %s already: move its content to %s, and delete it", triggerFile, UserDataFile)
+		return false, fmt.Errorf("a %s file already exists: move its contents to %s and delete it", triggerFile, UserDataFile)
 	}
 	// The first boot removes the word "resize" from the kernel's command line.
 	line, err := d.read("cmdline.txt")
 	return len(existing) == 0 && err == nil && !slices.Contains(strings.Fields(string(line)), "resize"), nil
 }
 
-// write writes the setup script last. So a card that is pulled too early installs nothing.
+// write writes the setup script last, so that an SD card that is pulled too early installs nothing.
 func write(d drive, files map[string][]byte) error {
 	if err := d.removeAll(folder); err != nil {
 		return err
@@ -145,6 +148,6 @@ func write(d drive, files map[string][]byte) error {
 			return err
 		}
 	}
-	// Git for Windows may have changed the line breaks, which sh does not accept.
+	// Git for Windows may have converted the line endings to CRLF, which sh does not accept.
 	return d.write(setupFile, bytes.ReplaceAll(setup, []byte("\r"), nil))
 }

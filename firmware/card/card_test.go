@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// eachDrive runs a test with a mounted drive and with an image file. Both have these files.
+// eachDrive runs a test against a mounted drive and against an image file, both containing files.
 func eachDrive(t *testing.T, files map[string]string, test func(t *testing.T, place string, d drive)) {
 	for name, makeDrive := range map[string]func(*testing.T) string{"drive": (*testing.T).TempDir, "image": newImage} {
 		t.Run(name, func(t *testing.T) {
@@ -43,7 +43,7 @@ func newImage(t *testing.T) string {
 	return path
 }
 
-// site returns a content whose files have their own names as text.
+// site returns a Content in which each file contains its own name.
 func site(t *testing.T, names ...string) Content {
 	c := Content{Site: map[string]string{}}
 	for i, name := range names {
@@ -53,12 +53,12 @@ func site(t *testing.T, names ...string) Content {
 	return c
 }
 
-// A second Write leaves nothing of the first. Neither changes the files of Raspberry Pi Imager.
+// A second Write leaves nothing behind from the first. Neither touches the files of Raspberry Pi Imager.
 func TestWrite(t *testing.T) {
 	eachDrive(t, map[string]string{"meta-data": "m", "user-data": "u", "cmdline.txt": "rootwait resize\n"}, func(t *testing.T, place string, d drive) {
 		for _, c := range []Content{site(t, "cistern.toml", "old.key"), site(t, "cistern.toml", "tls/Hall 1.pem", "USERS")} {
 			if hasBooted, err := Write(place, c); err != nil || hasBooted {
-				t.Fatalf("got %t, %v, want a new card", hasBooted, err)
+				t.Fatalf("got %t, %v, want an SD card that has never booted", hasBooted, err)
 			}
 		}
 		for name, want := range map[string]string{
@@ -79,11 +79,11 @@ func TestWriteRefuses(t *testing.T) {
 		want  string
 	}{
 		"legacy system":   {map[string]string{"cmdline.txt": ""}, nil, "Raspberry Pi OS Lite (Trixie)"},
-		"own vendor-data": {map[string]string{"meta-data": "", triggerFile: "#cloud-config"}, nil, "has a file vendor-data already"},
+		"own vendor-data": {map[string]string{"meta-data": "", triggerFile: "#cloud-config"}, nil, "a vendor-data file already exists"},
 		"case":            {map[string]string{"meta-data": ""}, []string{"a.key", "A.key"}, "ignores case"},
-		"colon":           {map[string]string{"meta-data": ""}, []string{"a:b"}, "can't be a name"},
-		"last dot":        {map[string]string{"meta-data": ""}, []string{"tls./a"}, "can't be a name"},
-		"not ASCII":       {map[string]string{"meta-data": ""}, []string{"schlüssel"}, "can't be a name"},
+		"colon":           {map[string]string{"meta-data": ""}, []string{"a:b"}, "not a valid file name"},
+		"trailing dot":    {map[string]string{"meta-data": ""}, []string{"tls./a"}, "not a valid file name"},
+		"not ASCII":       {map[string]string{"meta-data": ""}, []string{"schlüssel"}, "not a valid file name"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			eachDrive(t, test.drive, func(t *testing.T, place string, d drive) {
@@ -101,7 +101,7 @@ func TestWriteRefuses(t *testing.T) {
 
 func TestBootedCard(t *testing.T) {
 	eachDrive(t, map[string]string{"meta-data": "", "cmdline.txt": "rootwait\n"}, func(t *testing.T, place string, _ drive) {
-		for _, want := range []bool{true, false} { // the second time it has the trigger
+		for _, want := range []bool{true, false} { // the second Write finds the trigger
 			if hasBooted, err := Write(place, Content{}); err != nil || hasBooted != want {
 				t.Errorf("got %t, %v, want %t", hasBooted, err, want)
 			}
@@ -109,7 +109,7 @@ func TestBootedCard(t *testing.T) {
 	})
 }
 
-// fullDrive has room for some files.
+// fullDrive has space for only a limited number of files.
 type fullDrive struct {
 	drive
 	room int
@@ -122,7 +122,7 @@ func (d *fullDrive) write(name string, content []byte) error {
 	return d.drive.write(name, content)
 }
 
-// A card that lacks a file has no setup script, not even that of an earlier Write.
+// An SD card that is missing a file has no setup script, not even the one from an earlier Write.
 func TestIncompleteCardInstallsNothing(t *testing.T) {
 	files := map[string][]byte{triggerFile: nil, "cistern/cistern_arm64.deb": nil, "cistern/site/users": nil}
 	for room := range len(files) + 1 {
@@ -130,7 +130,7 @@ func TestIncompleteCardInstallsNothing(t *testing.T) {
 		await.NoError(t, write(d, files))
 		err := write(&fullDrive{d, room}, files)
 		if _, missing := d.read(setupFile); err == nil || missing == nil {
-			t.Errorf("room for %d files: got %v, and a setup script: %t", room, err, missing == nil)
+			t.Errorf("space for %d files: got %v, and a setup script: %t", room, err, missing == nil)
 		}
 	}
 }

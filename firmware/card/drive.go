@@ -16,10 +16,10 @@ import (
 	"cistern/gossip/base/atomicfile"
 )
 
-// drive is the FAT partition of a card. Names have slashes.
+// drive is the FAT partition of an SD card. Names are slash-separated.
 type drive interface {
 	read(name string) ([]byte, error)
-	write(name string, content []byte) error // makes the folders too
+	write(name string, content []byte) error // creates parent directories
 	removeAll(name string) error
 }
 
@@ -27,16 +27,16 @@ func openDrive(place string) (drive, error) {
 	info, err := os.Stat(place)
 	switch {
 	case err != nil:
-		return nil, errors.Unwrap(err) // without the path
+		return nil, errors.Unwrap(err) // drop the path, which the caller adds
 	case info.IsDir():
 		return mounted(place), nil
 	case !info.Mode().IsRegular():
-		return nil, errors.New(`this is a device: mount its partition "bootfs", and name that folder`)
+		return nil, errors.New(`this is a device: mount its "bootfs" partition and pass the mount point`)
 	}
 	return openImage(place)
 }
 
-// mounted is the folder at which a partition is mounted.
+// mounted is the directory at which a partition is mounted.
 type mounted string
 
 func (m mounted) path(name string) string          { return filepath.Join(string(m), filepath.FromSlash(name)) }
@@ -50,10 +50,10 @@ func (m mounted) write(name string, content []byte) error {
 	return atomicfile.WriteBytes(m.path(name), content)
 }
 
-// image is the first partition of an image file, as mtools name it: FILE@@OFFSET.
+// image is the first partition of an image file, in mtools syntax: FILE@@OFFSET.
 type image string
 
-// The master boot record is the first sector. Its first partition has its start in sectors.
+// The master boot record is the first sector. It gives the start of the first partition in sectors.
 const (
 	sectorBytes   = 512
 	mbrFirstStart = 454
@@ -68,19 +68,19 @@ func openImage(file string) (image, error) {
 	defer f.Close()
 	mbr := make([]byte, sectorBytes)
 	if _, err := io.ReadFull(f, mbr); err != nil || !bytes.HasSuffix(mbr, []byte(mbrSignature)) {
-		return "", errors.New("not an image of a card; if it is packed, like an .img.xz, unpack it first")
+		return "", errors.New("not an SD card image; if it is compressed, like an .img.xz, decompress it first")
 	}
 	if _, err := exec.LookPath("mcopy"); err != nil {
-		return "", errors.New("an image file needs the programs mtools: `apt install mtools`, `brew install mtools`; or flash the image first, and name the card's drive")
+		return "", errors.New("writing to an image file requires mtools: `apt install mtools`, `brew install mtools`; or flash the image first and pass the SD card's drive")
 	}
 	return image(fmt.Sprintf("%s@@%d", file, sectorBytes*int64(binary.LittleEndian.Uint32(mbr[mbrFirstStart:])))), nil
 }
 
-// run runs one of mtools, and returns its output.
+// run runs an mtools command and returns its output.
 func (i image) run(input []byte, tool string, args ...string) ([]byte, error) {
 	var problem strings.Builder
 	c := exec.Command(tool, append([]string{"-i", string(i)}, args...)...)
-	c.Env = append(os.Environ(), "MTOOLS_SKIP_CHECK=1") // of the geometry, which an image does not have
+	c.Env = append(os.Environ(), "MTOOLS_SKIP_CHECK=1") // skip the geometry check; an image has no geometry
 	c.Stdin, c.Stderr = bytes.NewReader(input), &problem
 	out, err := c.Output()
 	if err != nil {

@@ -9,13 +9,14 @@ import (
 	"strings"
 )
 
-// dhcp is the Address of a machine without a fixed one.
+// dhcp is the Address of a host without a static IP address.
 const dhcp = "dhcp"
 
-// Machine has the settings that the setup script gives to the operating system: [machine] in the configuration.
+// Machine holds the operating system options that the setup script applies. It is the [machine] section of
+// the configuration.
 type Machine struct {
 	Hostname    string   `toml:"hostname"`
-	Address     string   `toml:"address"` // "dhcp", or IPv4 with the prefix length
+	Address     string   `toml:"address"` // "dhcp", or an IPv4 address with its prefix length
 	Router      string   `toml:"router"`
 	DNS         []string `toml:"dns"`
 	NTP         []string `toml:"ntp"`
@@ -32,23 +33,23 @@ var (
 	validInterface = regexp.MustCompile(`^([0-9A-Za-z][0-9A-Za-z_.-]{0,14})?$`)
 )
 
-// Check calls fail for each key with an invalid value. Valid values have no character that is special to a shell.
+// Check calls fail for each option with an invalid value. Valid values contain no shell metacharacters.
 func (m *Machine) Check(fail func(key, problem string)) {
 	require := func(ok bool, key, value, rule string) {
 		if !ok {
 			fail(key, fmt.Sprintf("has %.80q; %s", value, rule))
 		}
 	}
-	require(validHostname.MatchString(m.Hostname), "hostname", m.Hostname, "must be at most 63 letters, digits and hyphens, no hyphen first or last")
+	require(validHostname.MatchString(m.Hostname), "hostname", m.Hostname, "must be at most 63 letters, digits and hyphens, and not start or end with a hyphen")
 	require(validInterface.MatchString(m.Interface), "interface", m.Interface, `must be a name like "eth0"`)
 	require(validCountry.MatchString(m.WiFiCountry), "wifi_country", m.WiFiCountry, `must be a code like "DE"`)
 	network, err := netip.ParsePrefix(m.Address)
 	isFixed := err == nil && isHostAddress(network)
-	require(isFixed || m.Address == dhcp, "address", m.Address, `must be "dhcp", or the IPv4 address of a computer with its prefix length: "10.0.0.5/24"`)
+	require(isFixed || m.Address == dhcp, "address", m.Address, `must be "dhcp", or an IPv4 host address with its prefix length: "10.0.0.5/24"`)
 	if m.Router != "" {
 		router, _ := netip.ParseAddr(m.Router)
-		require(m.Address != dhcp, "router", m.Router, "is only allowed with a fixed address, since DHCP sets its own router")
-		require(!isFixed || network.Contains(router) && router != network.Addr(), "router", m.Router, "must be another address of "+network.Masked().String())
+		require(m.Address != dhcp, "router", m.Router, "is only allowed with a static address, since DHCP sets its own router")
+		require(!isFixed || network.Contains(router) && router != network.Addr(), "router", m.Router, "must be a different address in "+network.Masked().String())
 	}
 	for _, server := range m.DNS {
 		a, _ := netip.ParseAddr(server)
@@ -60,7 +61,8 @@ func (m *Machine) Check(fail func(key, problem string)) {
 	}
 }
 
-// isHostAddress reports whether a computer can have an address: it is neither that of the network nor its broadcast address.
+// isHostAddress reports whether p can be assigned to a host. In particular, it must not be the network or
+// broadcast address.
 func isHostAddress(p netip.Prefix) bool {
 	a := p.Addr()
 	if !a.Is4() || p.Bits() < 8 || a.IsLoopback() || a.IsMulticast() || a.IsUnspecified() {
@@ -71,8 +73,8 @@ func isHostAddress(p netip.Prefix) bool {
 	return p.Bits() >= 31 || host != 0 && host != hostMask
 }
 
-// Variables returns checked settings as assignments for the setup script. With usesGPIO the service gets access to the board's
-// lines and LEDs.
+// Variables returns the options as shell assignments for the setup script. They must have passed Check. If
+// usesGPIO is set, the service is given access to the board's GPIO lines and LEDs.
 func (m *Machine) Variables(usesGPIO bool) string {
 	text := fmt.Sprintf("hostname='%s'\naddress='%s'\nrouter='%s'\ndns='%s'\nntp='%s'\ninterface='%s'\nwifi_country='%s'",
 		m.Hostname, strings.TrimPrefix(m.Address, dhcp), m.Router, strings.Join(m.DNS, " "), strings.Join(m.NTP, " "), m.Interface, m.WiFiCountry)

@@ -6,13 +6,14 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// HasRoomToAdopt reports whether a site may adopt a stream with this number of partitions. The last quarter of its streams and
-// partitions is left for tables and for the streams in the configuration.
+// HasRoomToAdopt reports whether a site has capacity to adopt a stream with the given number of partitions.
+// The last quarter of its stream and partition limits is reserved for tables and configured streams.
 func HasRoomToAdopt(img *metadata.Image, partitions int32) bool {
 	return len(img.Streams) < metadata.StreamsMax*3/4 && countPartitions(img)+int(partitions) <= PartitionsMax*3/4
 }
 
-// adopt makes a gateway's orphaned logs a stream of the site. It begins with one replica; Decide adds the others.
+// adopt turns a gateway's orphaned logs into a stream of the site. The stream starts with one replica, and
+// Decide adds the others.
 func (d *draft) adopt(a *metadata.Adopt) metadata.Result {
 	c := a.Config
 	if err := validStream(c); err != nil {
@@ -36,7 +37,7 @@ func (d *draft) adopt(a *metadata.Adopt) metadata.Result {
 	s := &metadata.StreamState{ID: d.img.Index, Config: c}
 	for i, cursor := range a.Cursors {
 		if len(cursor) > CursorBytesMax {
-			return refuse(metadata.ErrInvalid, "%s/%d: the cursor has %d bytes, at most %d are allowed", c.Name, i, len(cursor), CursorBytesMax)
+			return refuse(metadata.ErrInvalid, "%s/%d: the cursor is %d bytes; at most %d are allowed", c.Name, i, len(cursor), CursorBytesMax)
 		}
 		owner := []metadata.NodeID{a.Node}
 		s.Partitions = append(s.Partitions, metadata.PartitionState{Replicas: owner, ISR: owner, Leader: a.Node, LeaderEpoch: a.LeaderEpoch})

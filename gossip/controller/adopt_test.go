@@ -33,11 +33,12 @@ func (s *site) wantLosses(want ...metadata.Loss) {
 	}
 }
 
-// An adopted stream gets its replicas. Any of them can lead afterwards, in whatever order the gateways stop.
+// An adopted stream is fully replicated. Afterward any replica can lead, regardless of the order in which the
+// gateways stop.
 func TestAdoptedStreamIsReplicated(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.do(s.adoption(2))
-	s.do(s.adoption(2)) // the response was lost
+	s.do(s.adoption(2)) // a retry after a lost response
 	s.want(adopted, "2/70000 [2] [2]")
 	s.refused(metadata.Change{DeleteStream: &metadata.DeleteStream{Name: adopted.Stream}}, metadata.ErrNotAllowed)
 	s.decide(time.Minute)
@@ -73,7 +74,8 @@ func TestAdoptionIsRejected(t *testing.T) {
 	s.refused(s.adoption(1), metadata.ErrNotAllowed)
 }
 
-// The only disk with an orphaned backlog is replaced before it was copied. The site waits for an operator, and then remembers the loss.
+// The only disk with an orphaned backlog is replaced before the backlog was replicated. The site waits for an
+// operator and then remembers the loss.
 func TestLossOfAdoptedStream(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.do(s.adoption(1))
@@ -96,10 +98,11 @@ func TestLossOfAdoptedStream(t *testing.T) {
 	damaged.Records++
 	s.do(metadata.Change{PutLoss: &damaged})
 	s.do(metadata.Change{DismissLosses: &metadata.DismissLosses{Losses: seen}})
-	s.wantLosses(damaged) // it has grown since the operator saw it
+	s.wantLosses(damaged) // it grew after the operator saw it
 }
 
-// A disk that is gone may have had parked records, unless the site needs two copies or the gateway has handed all over.
+// A lost disk may have held parked records, unless the site requires two copies or the gateway handed
+// everything over.
 func TestLossOfParkedRecords(t *testing.T) {
 	gone := map[string]func(*site){
 		"new disk": func(s *site) { s.replaceDisk("a") },
@@ -125,7 +128,8 @@ func TestLossOfParkedRecords(t *testing.T) {
 	}
 }
 
-// A gateway has records outside of the site's partitions: an orphaned log that it has not offered yet, or a dead-letter queue.
+// A gateway holds records outside the site's partitions: an orphaned log that it has not offered yet, or a
+// dead-letter queue.
 func TestLossOfUnreplicatedRecords(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 1, 0, 0)

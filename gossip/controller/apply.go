@@ -6,9 +6,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Apply applies the change at a raft index. It returns the new image and the result
-// for the proposer. img is not modified; both images share their unchanged parts.
-// If the change is refused, only the index of the image changes.
+// Apply applies the change at the given raft index and returns the new image and the result for the proposer.
+// img is not modified; the two images share their unchanged parts. If the change is rejected, only the
+// image's index advances, and [metadata.Result.Err] returns the reason.
 func Apply(img *metadata.Image, index uint64, c metadata.Change) (*metadata.Image, metadata.Result) {
 	d := newDraft(img, index, c.At)
 	r := d.apply(&c)
@@ -73,8 +73,8 @@ func (d *draft) apply(c *metadata.Change) metadata.Result {
 // SiteMax limits the length of the site's random ID.
 const SiteMax = 64
 
-// form sets the site's ID. Several gateways may propose one. The first is used, and
-// the others are ignored without an error.
+// form sets the site's ID. Several gateways may propose one: the first wins, and the others are ignored
+// without an error.
 func (d *draft) form(f *metadata.Form) metadata.Result {
 	if err := checkText("site", f.Site, SiteMax, true); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
@@ -85,7 +85,7 @@ func (d *draft) form(f *metadata.Form) metadata.Result {
 	return metadata.Result{}
 }
 
-// beginEra raises all epochs, so that no epoch of an earlier era is used again.
+// beginEra advances all epochs, so that no epoch from an earlier cluster generation is reused.
 func (d *draft) beginEra(r *metadata.BeginEra) metadata.Result {
 	if r.Era > d.img.Era {
 		d.img.Era, d.img.Salt = r.Era, r.Salt

@@ -7,12 +7,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// rebalance moves replicas to gateways that have less than their share, and into zones
-// where a partition has no replica yet.
+// rebalance moves replicas to gateways that have less than their fair share, and into zones where a partition
+// has no replica yet.
 //
-// Each move spreads the load more evenly or a partition over more zones, so this ends. A
-// gateway that lacks less than a 16th of its share gets no more: that would not be worth
-// the flash wear.
+// Every move either evens out the load or spreads a partition over more zones, so rebalancing terminates. A
+// gateway within 1/16 of its fair share receives no more replicas, because the gain would not be worth the
+// flash wear.
 func (d *decider) rebalance(budget int) {
 	pl := newPlacement(d.img, byID(d.img, d.steady), 0)
 	moving := map[metadata.PartitionID]bool{}
@@ -36,7 +36,7 @@ func (d *decider) rebalance(budget int) {
 	}
 }
 
-// move is the move of a replica to another gateway.
+// move describes moving a replica from one gateway to another.
 type move struct {
 	id       metadata.PartitionID
 	from, to metadata.NodeID
@@ -47,8 +47,7 @@ func isStable(p *metadata.PartitionState) bool {
 	return p.Leader != metadata.NoNode && len(p.Adding)+len(p.Removing) == 0 && len(p.ISR) == len(p.Replicas)
 }
 
-// spreadZones returns a move for a partition that has two replicas in one zone, and none in
-// another.
+// spreadZones returns a move for a partition that has two replicas in one zone and none in another.
 func (d *decider) spreadZones(pl *placement, moving map[metadata.PartitionID]bool) (found move, ok bool) {
 	most := pl.zones(nodeIDs(pl.members))
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
@@ -74,8 +73,8 @@ func nodeIDs(members []metadata.Member) []metadata.NodeID {
 	return out
 }
 
-// inSharedZone returns a gateway that shares its zone with another replica of the partition.
-// It prefers the one with the most replicas, and any other to the leader.
+// inSharedZone returns a gateway that shares its zone with another replica of the partition. It prefers a
+// follower to the leader, and then the gateway with the most replicas.
 func (pl *placement) inSharedZone(p *metadata.PartitionState) metadata.NodeID {
 	best := metadata.NoNode
 	for _, n := range p.Replicas {
@@ -94,7 +93,7 @@ func (d *decider) evenLoad(pl *placement, moving map[metadata.PartitionID]bool) 
 	total, weights := pl.shares()
 	for _, to := range pl.byLoad(false) {
 		if uint64(pl.replicas[to.ID]+1)*weights*16 > total*weight(&to)*15 {
-			continue // it has its share
+			continue // it already has its fair share
 		}
 		for _, from := range pl.byLoad(true) {
 			if uint64(pl.replicas[from.ID])*weight(&to) <= uint64(pl.replicas[to.ID]+1)*weight(&from) {
@@ -108,9 +107,8 @@ func (d *decider) evenLoad(pl *placement, moving map[metadata.PartitionID]bool) 
 	return found, false
 }
 
-// transfer returns the move of a replica between two gateways. It selects the
-// partition for which the new gateway has the best score, among those that remain in
-// as many zones.
+// transfer returns a move of one replica between the two gateways. Among the partitions that would still span
+// as many zones, it picks the one for which the destination has the best score.
 func (d *decider) transfer(pl *placement, moving map[metadata.PartitionID]bool, from metadata.NodeID, to *metadata.Member) (found move, ok bool) {
 	var best score
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
@@ -125,7 +123,7 @@ func (d *decider) transfer(pl *placement, moving map[metadata.PartitionID]bool, 
 	return found, ok
 }
 
-// byLoad returns the candidates sorted by the number of their replicas divided by their weight.
+// byLoad returns the candidates sorted by replica count divided by weight.
 func (pl *placement) byLoad(fullestFirst bool) []metadata.Member {
 	out := slices.Clone(pl.members)
 	slices.SortStableFunc(out, func(a, b metadata.Member) int {

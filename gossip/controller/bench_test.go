@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// BenchmarkDecide measures one call on an idle site of the largest size.
+// BenchmarkDecide measures one call on an idle site of the maximum size.
 func BenchmarkDecide(b *testing.B) {
 	img := metadata.NewImage()
 	apply := func(c metadata.Change) {
@@ -31,7 +31,7 @@ func BenchmarkDecide(b *testing.B) {
 	}
 	for due := Decide(time.UnixMilli(0), img, live, DefaultPolicy()); len(due) > 0; due = Decide(time.UnixMilli(0), img, live, DefaultPolicy()) {
 		for _, c := range due {
-			apply(c) // leaderships that are uneven after the setup
+			apply(c) // even out the leaderships after setup
 		}
 	}
 	for b.Loop() {

@@ -6,20 +6,19 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Liveness is the state of a member as seen by the raft leader. Decide ignores
-// members that are not in its list. So the caller has to list missing members as dead, as soon
-// as gossip has had the time to find all members.
+// Liveness is the state of a member as seen by the raft leader. Decide ignores members that are not in its
+// list, so the caller must list missing members as dead once gossip has had time to discover everyone.
 type Liveness struct {
 	Name  string
 	Alive bool
-	For   time.Duration // how long Alive has had this value, by a monotonic clock
-	// Unregistered is how long the member has been alive in another incarnation than
-	// the registered one. 0: it is registered, or its incarnation is unknown. A
-	// gateway with a new card can register only after its old incarnation is fenced.
+	For   time.Duration // how long Alive has had this value, measured on a monotonic clock
+	// Unregistered is how long the member has been alive in an incarnation other than the registered one. It
+	// is 0 if the member is registered or its incarnation is unknown. A gateway with a new disk can register
+	// only after its old incarnation is fenced.
 	Unregistered time.Duration
 
 	Disk Disk
-	// Unreached has the names of members to whose site port this one can't connect, although they are alive.
+	// Unreached lists the live members whose site port this member can't connect to.
 	Unreached []string
 	// LeadsQuorum is set for the raft leader, to which partition leaders send their ISR changes.
 	LeadsQuorum bool
@@ -28,29 +27,30 @@ type Liveness struct {
 	UplinkFor time.Duration // how long Uplink has had this value
 }
 
-// Disk is the state of a gateway's disk, the best first. A gateway leads only partitions that none with a better disk can lead.
+// Disk is the health of a gateway's disk, from best to worst. A gateway leads a partition only if no gateway
+// with a healthier disk can.
 type Disk uint8
 
 const (
 	DiskWorks  Disk = iota
-	DiskStalls      // in the last minutes it was full, or a flush took seconds or failed
-	DiskFails       // its flushes take seconds or fail now
+	DiskStalls      // within the last few minutes it was full, or a flush failed or took seconds
+	DiskFails       // its flushes are currently failing or taking seconds
 )
 
-// Policy has the delays and limits of decisions.
+// Policy holds the delays and limits that Decide works with.
 type Policy struct {
-	FenceAfter     time.Duration // from the death of a gateway until it is fenced
-	RegisterWithin time.Duration // from the restart of a gateway until its old incarnation is fenced, if it does not register
-	ReplaceAfter   time.Duration // from the death of a gateway until others get its replicas; longer than a reboot
-	RescueAfter    time.Duration // the same, for a replica without which its partition stays below min_insync
-	RebalanceAfter time.Duration // from the return of a gateway until it gets leaderships and replicas again
-	DrainAfter     time.Duration // from the loss of an uplink until another gateway drains; the uplink of that one must have worked as long
-	DrainBackAfter time.Duration // from the return of a leader's uplink until the leader drains its partitions again
+	FenceAfter     time.Duration // how long a gateway must be dead before it is fenced
+	RegisterWithin time.Duration // how long a restarted gateway has to register before its old incarnation is fenced
+	ReplaceAfter   time.Duration // how long a gateway must be dead before its replicas are reassigned; longer than a reboot
+	RescueAfter    time.Duration // the same, for a replica whose partition is below min_insync without it
+	RebalanceAfter time.Duration // how long a gateway must be back before it is given leaderships and replicas again
+	DrainAfter     time.Duration // how long an uplink must be down before another gateway drains, and how long that gateway's must be up
+	DrainBackAfter time.Duration // how long a leader's uplink must be back before it drains its own partitions again
 
-	MovesMax    int // replicas being filled at the same time
-	LeadersMax  int // leaderships moved by one Decide
-	DrainersMax int // drainers changed by one Decide
-	ChangesMax  int // changes of one Decide
+	MovesMax    int // replicas catching up at the same time
+	LeadersMax  int // leaderships moved per call to Decide
+	DrainersMax int // drainers changed per call to Decide
+	ChangesMax  int // changes per call to Decide
 }
 
 // DefaultPolicy returns the policy for a site of small gateways.
@@ -60,9 +60,9 @@ func DefaultPolicy() Policy {
 		MovesMax: 4, LeadersMax: 4, DrainersMax: 16, ChangesMax: 64}
 }
 
-// Decide returns the changes that are due, the most urgent ones first. Call it again
-// after these changes, after each change of liveness, and periodically. now becomes
-// Change.At. It has no influence on decisions, because clocks jump.
+// Decide returns the changes that are needed, most urgent first. Call it again after those changes are
+// applied, after every change in liveness, and periodically. now is only copied to Change.At. It does not
+// affect any decision, because clocks can jump.
 func Decide(now time.Time, img *metadata.Image, live []Liveness, p Policy) []metadata.Change {
 	d := &decider{img: img, policy: p, at: now.UnixMilli(), live: make(map[string]Liveness, len(live))}
 	for _, l := range live {
@@ -70,20 +70,20 @@ func Decide(now time.Time, img *metadata.Image, live []Liveness, p Policy) []met
 	}
 	d.fences()
 	if len(d.changes) > 0 {
-		return d.changes // all other decisions depend on them
+		return d.changes // all other decisions depend on the fences
 	}
 	d.leaders()
 	d.resumes()
 	d.sources()
 	d.drainers()
-	if !d.rescue() { // a second reassignment of the same partition would be refused
+	if !d.rescue() { // a second reassignment of the same partition would be rejected
 		d.replicas()
 	}
 	d.preferred()
 	return d.changes
 }
 
-// decider collects the changes of one Decide.
+// decider collects the changes of one call to Decide.
 type decider struct {
 	img     *metadata.Image
 	policy  Policy
@@ -92,7 +92,7 @@ type decider struct {
 	changes []metadata.Change
 }
 
-// propose adds a change. It returns false if there are ChangesMax already.
+// propose adds a change. It returns false if ChangesMax has been reached.
 func (d *decider) propose(c metadata.Change) bool {
 	if len(d.changes) >= d.policy.ChangesMax {
 		return false
@@ -102,8 +102,8 @@ func (d *decider) propose(c metadata.Change) bool {
 	return true
 }
 
-// fences proposes to fence dead gateways, and the old incarnations of gateways that
-// have restarted but not registered.
+// fences proposes fencing dead gateways, and the old incarnations of gateways that have restarted but not
+// registered.
 func (d *decider) fences() {
 	for _, m := range byID(d.img, func(m *metadata.Member) bool { return !m.Fenced }) {
 		l, known := d.live[m.Name]
@@ -115,10 +115,9 @@ func (d *decider) fences() {
 	}
 }
 
-// leaders proposes elections for partitions without a leader, and for those with a
-// leader that is evacuated or has a handicap. Apply elects a new leader by itself
-// if one is available. If there was none, it may be available now, for example because a
-// follower has caught up.
+// leaders proposes elections for partitions that have no leader, or whose leader is evacuated or has a
+// penalty. Apply elects a new leader automatically when one is available. If none was at the time, one may be
+// now, for example because a follower has caught up.
 func (d *decider) leaders() {
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if n := d.betterLeader(id, p); n != metadata.NoNode {
@@ -144,7 +143,7 @@ func (d *decider) reassign(id metadata.PartitionID, p *metadata.PartitionState, 
 	return d.propose(metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: to}})
 }
 
-// usable reports whether a gateway may get replicas.
+// usable reports whether a gateway may be assigned replicas.
 func (d *decider) usable(m *metadata.Member) bool { return !m.Evacuated && d.isUp(m) }
 
 func (d *decider) isUp(m *metadata.Member) bool { return !m.Fenced && d.live[m.Name].Alive }
@@ -159,7 +158,7 @@ func (d *decider) steady(m *metadata.Member) bool {
 	return d.usable(m) && !d.hasFailingDisk(*m) && d.live[m.Name].For >= d.policy.RebalanceAfter
 }
 
-// isGone reports whether a gateway has been dead for ReplaceAfter, so that others get its replicas.
+// isGone reports whether a gateway has been dead for ReplaceAfter, so that its replicas should be reassigned.
 func (d *decider) isGone(n metadata.NodeID) bool { return d.isDeadFor(n, d.policy.ReplaceAfter) }
 
 func (d *decider) isDeadFor(n metadata.NodeID, least time.Duration) bool {

@@ -18,7 +18,7 @@ func TestDecideFences(t *testing.T) {
 		{Name: "a", Alive: false, For: time.Second},
 		{Name: "b", Alive: false, For: time.Second - 1},
 		{Name: "c", Alive: true, For: time.Hour, Unregistered: p.RegisterWithin},
-		// d is missing, and there is no gateway x.
+		// d is not listed, and there is no gateway x.
 		{Name: "x", Alive: false, For: time.Hour},
 	}
 	due := Decide(time.UnixMilli(7), s.img, live, p)
@@ -36,8 +36,8 @@ func TestDecideFences(t *testing.T) {
 	}
 }
 
-// A gateway with a new card can't register while its old incarnation is not fenced. Decide fences it, although the
-// gateway is alive.
+// A gateway with a new disk can't register until its old incarnation is fenced. Decide fences it even though
+// the gateway is alive.
 func TestDecideFencesForNewCard(t *testing.T) {
 	s := newSiteOfThree(t)
 	r := s.registration("a")
@@ -55,8 +55,8 @@ func TestDecideFencesForNewCard(t *testing.T) {
 	s.do(metadata.Change{Register: r})
 }
 
-// A site of one gateway gets two more. Streams with default settings get replicas there. min_insync stays 1 until they
-// have caught up.
+// Two gateways join a one-node site. Streams with the default configuration get replicas on them, and
+// min_insync stays 1 until those have caught up.
 func TestDecideAddsReplicas(t *testing.T) {
 	s := newSite(t, "a")
 	s.stream("s", 2, 0, 0)
@@ -99,7 +99,7 @@ func TestDecideChangesNumberOfReplicas(t *testing.T) {
 	}
 }
 
-// The replicas of a dead gateway are replaced after ReplaceAfter. Few others move.
+// The replicas of a dead gateway are replaced after ReplaceAfter, and few other replicas move.
 func TestDecideReplacesDeadGateway(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d", "e")
 	s.stream("s", 20, 3, 2)
@@ -122,7 +122,7 @@ func TestDecideReplacesDeadGateway(t *testing.T) {
 			t.Errorf("%s: got %+v, want 3 in-sync replicas without gateway 1", id, p)
 		}
 	})
-	if added < lost || added > lost+2 { // up to two more balance the site
+	if added < lost || added > lost+2 { // up to two more moves rebalance the site
 		t.Errorf("%d replicas added, want %d to %d", added, lost, lost+2)
 	}
 }
@@ -165,7 +165,7 @@ func siteWithNewGateway(t *testing.T) *site {
 	return s
 }
 
-// A new gateway gets its share of replicas and leaderships. No replica moves between the others.
+// A new gateway gets its fair share of replicas and leaderships. No replica moves between the other gateways.
 func TestDecideBalancesNewGateway(t *testing.T) {
 	s := siteWithNewGateway(t)
 	if due := s.decide(time.Minute); len(due) != 0 {
@@ -199,14 +199,14 @@ func TestDecideUsesNewZone(t *testing.T) {
 	})
 }
 
-// A gateway with a slow card loses its leaderships, unless all gateways have slow cards. It gets them back when its card
-// is fast again.
+// A gateway with a slow disk loses its leaderships, unless all gateways have slow disks. It gets them back
+// once its disk is fast again.
 func TestDecideMovesLeadersFromSlowCard(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 6, 3, 2)
 	for _, step := range []struct {
 		slow []metadata.NodeID
-		want int // partitions that a leads
+		want int // number of partitions that a leads
 	}{{nil, 2}, {[]metadata.NodeID{1}, 0}, {[]metadata.NodeID{1, 2, 3}, 0}, {nil, 2}, {[]metadata.NodeID{1, 2, 3}, 2}} {
 		s.slow = step.slow
 		s.decide(time.Hour)
@@ -217,12 +217,12 @@ func TestDecideMovesLeadersFromSlowCard(t *testing.T) {
 			}
 		})
 		if leads != step.want {
-			t.Errorf("slow cards: %v: a leads %d partitions, want %d", step.slow, leads, step.want)
+			t.Errorf("slow disks: %v: a leads %d partitions, want %d", step.slow, leads, step.want)
 		}
 	}
 }
 
-// A disk that fails now is worse than those that have stalled a minute ago.
+// A disk that is failing now is worse than one that stalled a minute ago.
 func TestDecideMovesLeadersFromFailingDisk(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 1, 3, 2)
@@ -237,7 +237,7 @@ func TestDecideMovesLeadersFromFailingDisk(t *testing.T) {
 	}
 }
 
-// A reader whose disk fails is replaced, unless the disks of all others fail too.
+// A source's reader is replaced if its disk fails, unless all other disks are failing too.
 func TestDecideMovesSourceFromFailingDisk(t *testing.T) {
 	s := newSite(t)
 	for _, name := range []string{"a", "b"} {
@@ -277,7 +277,7 @@ func TestDecideSources(t *testing.T) {
 		reader(fmt.Sprint("r", i))
 	}
 	if due := s.decide(0); len(due) != 0 {
-		t.Fatalf("got %+v, want that the live gateway keeps the source", due)
+		t.Fatalf("got %+v, want the live gateway to keep the source", due)
 	}
 	s.decide(0, 2)
 	next := s.img.Sources["mosquitto"]
@@ -288,10 +288,10 @@ func TestDecideSources(t *testing.T) {
 	s.do(metadata.Change{Evacuate: &metadata.Evacuate{Node: next, On: true}})
 	s.decide(0)
 	if n := s.img.Sources["mosquitto"]; n == next || n < 3 {
-		t.Fatalf("the source is read by %d, want another gateway than %d, which is evacuated", n, next)
+		t.Fatalf("the source is read by %d, want a gateway other than %d, which is evacuated", n, next)
 	}
 	for i := range 6 {
-		s.start(fmt.Sprint("r", i)) // no gateway has the source in its configuration any more
+		s.start(fmt.Sprint("r", i)) // no gateway is configured with the source anymore
 	}
 	s.decide(0)
 	if len(s.img.Sources) != 0 {
@@ -299,7 +299,7 @@ func TestDecideSources(t *testing.T) {
 	}
 }
 
-// One of sixteen gateways is removed, and another joins. Only the replicas of their shares move.
+// One of sixteen gateways is removed and another joins. Only their share of the replicas moves.
 func TestDecideWithSixteenGateways(t *testing.T) {
 	var names []string
 	for i := range 16 {

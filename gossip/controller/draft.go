@@ -9,12 +9,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// draft is the image that results from one change. It copies maps and streams before
-// it modifies them, because other goroutines read the old image.
+// draft builds the image that results from one change. It copies maps and streams on write, because other
+// goroutines are reading the old image.
 type draft struct {
 	old, img *metadata.Image
 	at       int64
-	eraStep  int32 // by which epochs rise, if the change begins an era
+	eraStep  int32 // how far epochs advance if the change begins a cluster generation
 
 	ownMembers, ownStreams, ownDrains, ownSources, ownClocks bool
 }
@@ -25,8 +25,8 @@ func newDraft(img *metadata.Image, index uint64, at int64) *draft {
 	return &draft{old: img, img: &next, at: at}
 }
 
-// own returns a map that may be modified, and copies it if it is not owned yet. An
-// image from a snapshot may have nil maps.
+// own returns a map that is safe to modify, cloning it on first use. An image restored from a snapshot may
+// have nil maps.
 func own[K comparable, V any](m *map[K]V, owned *bool) map[K]V {
 	if !*owned {
 		*m, *owned = maps.Clone(*m), true
@@ -57,11 +57,12 @@ func (d *draft) clocks() map[string]metadata.Clock {
 	return own(&d.img.Clocks, &d.ownClocks)
 }
 
-// put sets the state of a partition. Before that, it completes the reassignment,
-// elects a leader if possible, and updates the ELR.
+// put stores the state of a partition, after completing any finished reassignment, electing a leader if
+// possible, and updating the ELR.
 //
-// Only put raises the epochs. It raises each at most once per change, and none if the
-// state is the same. With newLeaderEpoch, the leader epoch rises even if the leader stays.
+// put is the only function that advances the epochs. It advances each at most once per change, and neither if
+// the state is unchanged. If newLeaderEpoch is set, the leader epoch advances even if the leader stays the
+// same.
 func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newLeaderEpoch bool) {
 	old, config := d.old.Partition(id), d.old.Streams[id.Stream].Config
 	next = d.withLeader(completeReassignment(config, next))
@@ -86,8 +87,8 @@ func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newLe
 	d.resetDrainer(id, &next)
 }
 
-// stream returns a stream that may be modified. The slices of its partitions are still
-// shared with the old image: replace them, but never modify their elements.
+// stream returns a stream that is safe to modify. The slices within its partitions are still shared with the
+// old image, so replace them instead of modifying their elements.
 func (d *draft) stream(name string) *metadata.StreamState {
 	s := d.img.Streams[name]
 	if s == d.old.Streams[name] {
@@ -99,8 +100,8 @@ func (d *draft) stream(name string) *metadata.StreamState {
 	return s
 }
 
-// each calls f with every partition, in the order of stream names and numbers. The
-// order has to be the same on every gateway.
+// each calls f for every partition, ordered by stream name and partition number. The order must be the same
+// on every gateway.
 func each(img *metadata.Image, f func(id metadata.PartitionID, p *metadata.PartitionState)) {
 	for _, name := range slices.Sorted(maps.Keys(img.Streams)) {
 		for i := range img.Streams[name].Partitions {
@@ -121,8 +122,8 @@ func byID(img *metadata.Image, keep func(m *metadata.Member) bool) []metadata.Me
 	return out
 }
 
-// equalState reports whether two states are equal except for their epochs and ELRs. It uses reflection,
-// so that it also compares fields that are added later.
+// equalState reports whether two states are equal, ignoring their epochs and ELRs. It uses reflection so that
+// fields added later are compared too.
 func equalState(a, b *metadata.PartitionState) bool {
 	x, y := reflect.ValueOf(a).Elem(), reflect.ValueOf(b).Elem()
 	for i := range x.NumField() {
@@ -135,7 +136,7 @@ func equalState(a, b *metadata.PartitionState) bool {
 	return true
 }
 
-// unversionedFields are the fields whose change does not raise the partition epoch.
+// unversionedFields are the fields that can change without advancing the partition epoch.
 var unversionedFields = []string{"LeaderEpoch", "PartitionEpoch", "ELR"}
 
 // without returns a new slice with the elements of list that are not in out.

@@ -7,11 +7,11 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// CursorBytesMax limits the cursor of one partition.
+// CursorBytesMax is the maximum size of one partition's cursor.
 const CursorBytesMax = 8 << 10
 
-// putDrain stores the cursor of a partition. It refuses cursors of former drainers, which
-// would overwrite those of the current one.
+// putDrain stores the cursor of a partition. It rejects cursors from previous drainers, which would overwrite
+// the current drainer's.
 func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
 	p, old := d.img.Partition(x.Partition), d.img.Drains[x.Partition]
 	switch {
@@ -22,11 +22,11 @@ func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
 	case x.Epoch != old.Epoch:
 		return refuse(metadata.ErrFencedLeaderEpoch, "%s is in drain epoch %d, not %d", x.Partition, old.Epoch, x.Epoch)
 	case len(x.Cursor) > CursorBytesMax:
-		return refuse(metadata.ErrInvalid, "%s: the cursor has %d bytes, at most %d are allowed", x.Partition, len(x.Cursor), CursorBytesMax)
+		return refuse(metadata.ErrInvalid, "%s: the cursor is %d bytes; at most %d are allowed", x.Partition, len(x.Cursor), CursorBytesMax)
 	}
 	equal := old.LeaderEpoch == x.LeaderEpoch && bytes.Equal(old.Cursor, x.Cursor)
 	if x.LeaderEpoch == old.LeaderEpoch && x.Seq != 0 && (x.Seq < old.Seq || x.Seq == old.Seq && !equal) {
-		return refuse(metadata.ErrInvalidUpdateVersion, "%s: cursor number %d comes after number %d", x.Partition, x.Seq, old.Seq)
+		return refuse(metadata.ErrInvalidUpdateVersion, "%s: cursor %d arrived after cursor %d", x.Partition, x.Seq, old.Seq)
 	}
 	if _, known := d.img.Drains[x.Partition]; !known || !equal || x.Seq != old.Seq {
 		old.LeaderEpoch, old.Cursor, old.Seq, old.Backlog = x.LeaderEpoch, bytes.Clone(x.Cursor), x.Seq, x.Backlog
@@ -35,10 +35,10 @@ func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
 	return metadata.Result{}
 }
 
-// putDrains stores many cursors. The result reports how many of them were refused.
+// putDrains stores several cursors. The result reports how many of them were rejected.
 func (d *draft) putDrains(x *metadata.PutDrains) metadata.Result {
 	if n := len(x.Drains); n == 0 || n > metadata.DrainsMax {
-		return refuse(metadata.ErrInvalid, "%d cursors, allowed are 1 to %d", n, metadata.DrainsMax)
+		return refuse(metadata.ErrInvalid, "%d cursors; must be 1 to %d", n, metadata.DrainsMax)
 	}
 	refused, first := 0, ""
 	for i := range x.Drains {
@@ -51,11 +51,11 @@ func (d *draft) putDrains(x *metadata.PutDrains) metadata.Result {
 	if refused == 0 {
 		return metadata.Result{}
 	}
-	return metadata.Result{Detail: fmt.Sprintf("%d of %d cursors were refused: %s", refused, len(x.Drains), first)}
+	return metadata.Result{Detail: fmt.Sprintf("%d of %d cursors were rejected: %s", refused, len(x.Drains), first)}
 }
 
-// assignDrain sets the drainer of a partition. It has to be in sync and not fenced, so
-// that it has all confirmed records.
+// assignDrain sets the drainer of a partition. The drainer must be in sync and not fenced, which guarantees
+// that it has all acknowledged records.
 func (d *draft) assignDrain(a *metadata.AssignDrain) metadata.Result {
 	p, old := d.img.Partition(a.Partition), d.img.Drains[a.Partition]
 	switch {
@@ -76,8 +76,8 @@ func (d *draft) assignDrain(a *metadata.AssignDrain) metadata.Result {
 	return metadata.Result{}
 }
 
-// setDrainer sets the drainer of a partition; NoNode stands for the leader. If the drainer
-// changes, the drain epoch rises. No other function raises it.
+// setDrainer sets the drainer of a partition; NoNode stands for the leader. It advances the drain epoch if
+// the drainer changes, and is the only function that does so.
 func (d *draft) setDrainer(id metadata.PartitionID, n metadata.NodeID) {
 	x := d.img.Drains[id]
 	if n = max(n, 0); x.Node == n {
@@ -88,16 +88,16 @@ func (d *draft) setDrainer(id metadata.PartitionID, n metadata.NodeID) {
 	d.drains()[id] = x
 }
 
-// resetDrainer makes the leader drain a partition again, if the assigned drainer has
-// become the leader, is no longer in sync, or is fenced.
+// resetDrainer hands draining back to the leader if the assigned drainer has become the leader, has left the
+// ISR, or is fenced.
 func (d *draft) resetDrainer(id metadata.PartitionID, p *metadata.PartitionState) {
 	if n := d.img.Drains[id].Node; n > 0 && (n == p.Leader || !mayLead(d.img, p, n)) {
 		d.setDrainer(id, metadata.NoNode)
 	}
 }
 
-// releaseDrains makes the leaders drain all partitions that were assigned to n. n has
-// restarted, and the new drain epochs fence its former process.
+// releaseDrains hands all partitions that n was draining back to their leaders. It is called when n has
+// restarted, and the new drain epochs fence its previous process.
 func (d *draft) releaseDrains(n metadata.NodeID) {
 	for id, x := range d.old.Drains {
 		if x.Node == n {

@@ -20,7 +20,8 @@ func (s *site) wantDrainer(t *testing.T, want metadata.NodeID, epoch int32) {
 	}
 }
 
-// An assigned drainer drains until it leads the partition, leaves the ISR, or restarts. Its later cursors are refused.
+// An assigned drainer drains until it becomes the leader, leaves the ISR, or restarts. After that, its
+// cursors are rejected.
 func TestAssignDrain(t *testing.T) {
 	s := newSiteOfThree(t)
 	put := func(cursor string) metadata.Change {
@@ -57,7 +58,7 @@ func TestAssignDrain(t *testing.T) {
 	s.wantDrainer(t, 1, 6)
 	s.do(s.assign(s0, 2))
 	s.fence(1)
-	s.wantDrainer(t, 2, 8) // it leads
+	s.wantDrainer(t, 2, 8) // it is now the leader
 	if d := s.img.Drains[s0]; d.Node != 0 {
 		t.Fatalf("got %+v, want the leader as drainer", d)
 	}
@@ -66,7 +67,7 @@ func TestAssignDrain(t *testing.T) {
 	s.refused(s.assign(s0, 2), metadata.ErrIneligibleReplica)
 }
 
-// A cursor that arrives after a newer one is refused. A repeated one is accepted.
+// A cursor that arrives after a newer one is rejected. A repeated one is accepted.
 func TestPutDrainOutOfOrder(t *testing.T) {
 	s := newSiteOfThree(t)
 	put := func(seq int64, cursor string) metadata.Change {
@@ -77,7 +78,7 @@ func TestPutDrainOutOfOrder(t *testing.T) {
 	s.do(put(2, "two"))
 	s.refused(put(1, "one"), metadata.ErrInvalidUpdateVersion)
 	s.refused(put(2, "other"), metadata.ErrInvalidUpdateVersion)
-	s.do(s.assign(s0, 2)) // counts from 1 again
+	s.do(s.assign(s0, 2)) // Seq restarts at 1
 	s.do(put(1, "first of 2"))
 	s.fence(1) // 2 leads now
 	s.do(put(1, "next epoch"))
@@ -85,7 +86,7 @@ func TestPutDrainOutOfOrder(t *testing.T) {
 	s.do(put(1, "with a number"))
 }
 
-// If some cursors of a change are refused, the others are applied.
+// If some cursors in a change are rejected, the others are still applied.
 func TestPutDrains(t *testing.T) {
 	s := newSiteOfThree(t)
 	s.stream("u", 4, 3, 2)
@@ -97,14 +98,14 @@ func TestPutDrains(t *testing.T) {
 		return metadata.Change{PutDrains: c}
 	}
 	if r := s.do(many(4)); r.Detail != "" {
-		t.Fatalf("got %+v, want no refused cursor", r)
+		t.Fatalf("got %+v, want no rejected cursor", r)
 	}
 	c := many(6)
 	c.PutDrains.Drains[1].LeaderEpoch = 5
 	c.PutDrains.Drains[2].Epoch = 5
 	c.PutDrains.Drains[3].Cursor = []byte{3}
-	if r := s.do(c); !strings.HasPrefix(r.Detail, "4 of 6 cursors were refused") {
-		t.Fatalf("got %+v, want 4 of 6 refused", r)
+	if r := s.do(c); !strings.HasPrefix(r.Detail, "4 of 6 cursors were rejected") {
+		t.Fatalf("got %+v, want 4 of 6 rejected", r)
 	}
 	for i, want := range []byte{1, 1, 1, 3} {
 		if got := s.img.Drains[part("u", int32(i))].Cursor; got[0] != want {
@@ -124,7 +125,7 @@ func TestPutClock(t *testing.T) {
 	for i := range metadata.ClocksMax {
 		s.do(put(fmt.Sprint("boot-", i), int64(i)))
 	}
-	s.do(put("boot-0", 7)) // corrected; still the first
+	s.do(put("boot-0", 7)) // a correction; it is still the oldest entry
 	if c := s.img.Clocks["boot-0"]; c.BootAt != 7 || len(s.img.Clocks) != metadata.ClocksMax {
 		t.Fatalf("got %+v of %d clocks, want time 7 of %d", c, len(s.img.Clocks), metadata.ClocksMax)
 	}

@@ -6,22 +6,22 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Uplink is the state of a gateway's connection to the centre.
+// Uplink is the state of a gateway's connection to the upstream.
 type Uplink uint8
 
 const (
 	UplinkUnknown Uplink = iota // not announced; no decision depends on it
-	UplinkUp                    // the centre has recently answered a request
-	UplinkDown                  // no uplink is configured, or it does not work, or was not tried yet
+	UplinkUp                    // the upstream has recently responded to a request
+	UplinkDown                  // the uplink is not configured, not working, or not tried yet
 	UplinkStandby               // a bridge that connects only when this gateway becomes a drainer
 )
 
-// drainers assigns a drainer with a working uplink to each partition.
+// drainers assigns each partition a drainer with a working uplink.
 //
-// This is the leader, as long as its uplink works. Otherwise it is another in-sync
-// replica, which has all confirmed records too. That one drains until its own uplink
-// fails, or until the leader's has worked again for a while. Changes are kept rare,
-// because the new drainer has to search the centre for the last records.
+// The leader drains as long as its uplink works. Otherwise another in-sync replica, which also has all
+// acknowledged records, takes over. That replica keeps draining until its own uplink fails or the leader's
+// has been working again for a while. Handovers are kept rare, because a new drainer has to search the
+// upstream for the last records sent.
 func (d *decider) drainers() {
 	load := map[metadata.NodeID]int{}
 	each(d.img, func(id metadata.PartitionID, _ *metadata.PartitionState) {
@@ -44,8 +44,8 @@ func (d *decider) drainers() {
 	})
 }
 
-// drainer returns the gateway that should drain a partition. now is the current
-// drainer, which stays if no other one has a working uplink.
+// drainer returns the gateway that should drain a partition. The current drainer is kept if no other gateway
+// has a working uplink.
 func (d *decider) drainer(p *metadata.PartitionState, now metadata.NodeID, load map[metadata.NodeID]int) metadata.NodeID {
 	leader := d.liveOf(p.Leader)
 	away := now != p.Leader
@@ -70,8 +70,9 @@ func (d *decider) drainer(p *metadata.PartitionState, now metadata.NodeID, load 
 	return best
 }
 
-// standby returns the gateway that has waited longest to try its uplink, or now. Nothing is known about that uplink, and the upstream itself
-// may be down. So each gateway gets at most one turn in DrainBackAfter.
+// standby returns the gateway that has waited longest to try its uplink, or else the current drainer. Nothing
+// is known about a standby uplink, and the upstream itself may be down, so each gateway gets at most one turn
+// per DrainBackAfter.
 func (d *decider) standby(p *metadata.PartitionState, now metadata.NodeID) metadata.NodeID {
 	best, longest := now, d.policy.DrainBackAfter
 	for _, n := range slices.Sorted(slices.Values(p.ISR)) {
@@ -86,16 +87,16 @@ func (d *decider) standby(p *metadata.PartitionState, now metadata.NodeID) metad
 
 func (d *decider) liveOf(n metadata.NodeID) Liveness { return d.live[d.img.Members[n].Name] }
 
-// connected reports whether a gateway may become a drainer: its uplink has worked for DrainAfter, and it is not
-// evacuated. After an outage of the centre all gateways reach it again within that time. So no partition moves to
-// the first of them.
+// connected reports whether a gateway may become a drainer: its uplink has worked for DrainAfter and it is
+// not evacuated. After an upstream outage, all gateways reconnect within that time, so partitions do not move
+// to whichever reconnects first.
 func (d *decider) connected(n metadata.NodeID) bool {
 	l := d.liveOf(n)
 	return l.Alive && !d.img.Members[n].Evacuated && l.Uplink == UplinkUp && l.UplinkFor >= d.policy.DrainAfter
 }
 
-// cutOff reports whether a drainer has to be replaced, because its uplink has failed for
-// DrainAfter. An evacuated gateway also stops draining partitions of other leaders (away).
+// cutOff reports whether a drainer must be replaced because its uplink has been down for DrainAfter. An
+// evacuated gateway is also replaced if it is draining on behalf of another leader.
 func (d *decider) cutOff(n metadata.NodeID, away bool) bool {
 	l := d.liveOf(n)
 	return l.Alive && (l.Uplink == UplinkDown && l.UplinkFor >= d.policy.DrainAfter || away && d.img.Members[n].Evacuated)

@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// uplinks are the uplinks of a site, by node ID.
+// uplinks holds the uplink state of a site's gateways, by node ID.
 type uplinks map[metadata.NodeID]Liveness
 
 func (u uplinks) set(state Uplink, since time.Duration, nodes ...metadata.NodeID) {
@@ -38,7 +38,7 @@ func assignments(s *site, l uplinks) (due []metadata.Change) {
 	return due
 }
 
-// settleDrains applies changes of drainers until none is due. It returns their number.
+// settleDrains applies drainer changes until none is due, and returns how many it applied.
 func settleDrains(t *testing.T, s *site, l uplinks) (made int) {
 	t.Helper()
 	for range 200 {
@@ -51,7 +51,7 @@ func settleDrains(t *testing.T, s *site, l uplinks) (made int) {
 			made++
 		}
 	}
-	t.Fatal("changes of drainers are still due")
+	t.Fatal("drainer changes are still due")
 	return 0
 }
 
@@ -65,8 +65,8 @@ func drains(s *site) map[metadata.NodeID]int {
 	return by
 }
 
-// TestDrainersFollowUplinks: gateways with an uplink drain for those without. Leaders drain their partitions again after
-// their uplinks have worked for DrainBackAfter.
+// Gateways with an uplink drain on behalf of those without one. Leaders take their partitions back once their
+// uplinks have worked for DrainBackAfter.
 func TestDrainersFollowUplinks(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 30, 3, 2)
@@ -87,10 +87,10 @@ func TestDrainersFollowUplinks(t *testing.T) {
 	l.set(UplinkDown, time.Hour, 1, 2, 3)
 	step("no gateway has an uplink", 0, 10, 10, 10)
 	l.set(UplinkUp, policy.DrainAfter-1, 1)
-	step("a has an uplink since DrainAfter-1", 0, 10, 10, 10)
+	step("a has had an uplink for DrainAfter-1", 0, 10, 10, 10)
 	l.set(UplinkUp, time.Hour, 1)
 	l.set(UplinkDown, policy.DrainAfter-1, 2)
-	step("b has none since DrainAfter-1", 10, 20, 10, 0)
+	step("b has had none for DrainAfter-1", 10, 20, 10, 0)
 	l.set(UplinkDown, policy.DrainAfter, 2)
 	step("only a has an uplink", 10, 30, 0, 0)
 	l.set(UplinkDown, time.Hour, 1)
@@ -101,12 +101,12 @@ func TestDrainersFollowUplinks(t *testing.T) {
 	step("all have uplinks", 0, 0, 15, 15)
 	l.set(UplinkUp, policy.DrainBackAfter, 1, 2, 3)
 	if by := drains(s); settleDrains(t, s, l) == 0 || by[1] != 0 {
-		t.Errorf("drained by %v, want no partition drained by 1 until now", by)
+		t.Errorf("drained by %v, want no partition drained by 1 yet", by)
 	}
-	step("all have uplinks since DrainBackAfter", 0, 10, 10, 10)
+	step("all have had uplinks for DrainBackAfter", 0, 10, 10, 10)
 }
 
-// TestDrainersAfterOutage: after an outage, the gateways reach the centre again one after the other. No drainer changes.
+// After an outage, the gateways reconnect to the upstream one by one. No drainer changes.
 func TestDrainersAfterOutage(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 9, 3, 2)
@@ -121,12 +121,12 @@ func TestDrainersAfterOutage(t *testing.T) {
 			}
 		}
 		if due := assignments(s, l); len(due) > 0 {
-			t.Fatalf("%s after the outage: %d partitions get other drainers, want none", at, len(due))
+			t.Fatalf("%s after the outage: %d partitions change drainers, want none", at, len(due))
 		}
 	}
 }
 
-// TestDrainersLeaveEvacuated: an evacuated gateway no longer drains partitions for others.
+// An evacuated gateway stops draining on behalf of others.
 func TestDrainersLeaveEvacuated(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 3, 3, 2)
@@ -141,9 +141,9 @@ func TestDrainersLeaveEvacuated(t *testing.T) {
 	}
 }
 
-// TestDrainersRandomly changes uplinks, restarts gateways and removes them from ISRs at random. Some decisions are applied
-// late. site.apply checks after each change that each partition has one drainer, which is in sync. At the end each
-// drainer has an uplink, if an in-sync gateway has one.
+// TestDrainersRandomly randomly changes uplinks, restarts gateways and removes them from ISRs, and applies
+// some decisions late. After each change, site.apply checks that every partition has one drainer, which is in
+// sync. In the end, every drainer must have an uplink if any in-sync gateway has one.
 func TestDrainersRandomly(t *testing.T) {
 	policy, moves, refused := DefaultPolicy(), 0, 0
 	for seed := range uint64(20) {
@@ -174,11 +174,11 @@ func TestDrainersRandomly(t *testing.T) {
 		checkSettled(t, seed, s, l)
 	}
 	if moves < 300 || refused < 50 {
-		t.Fatalf("%d moves and %d refused ones; want at least 300 and 50, or this test proves little", moves, refused)
+		t.Fatalf("%d moves and %d rejected ones; want at least 300 and 50, or this test proves little", moves, refused)
 	}
 }
 
-// disturb makes a random change of a gateway or a partition.
+// disturb makes a random change to a gateway or a partition.
 func disturb(s *site, r *rand.Rand, n metadata.NodeID) {
 	m := s.img.Members[n]
 	id := part("s", int32(r.IntN(12)))
@@ -198,7 +198,7 @@ func disturb(s *site, r *rand.Rand, n metadata.NodeID) {
 	}
 }
 
-// checkSettled checks the drainers after a long time without other changes.
+// checkSettled checks the drainers after a long quiet period.
 func checkSettled(t *testing.T, seed uint64, s *site, l uplinks) {
 	t.Helper()
 	for n, one := range l {
@@ -222,7 +222,7 @@ func checkSettled(t *testing.T, seed uint64, s *site, l uplinks) {
 	})
 }
 
-// If the uplink of a bridge fails, the gateways on standby try theirs in turn, each at most once in DrainBackAfter.
+// If a bridge's uplink fails, the standby gateways try theirs in turn, each at most once per DrainBackAfter.
 func TestStandbyUplinksTakeTurns(t *testing.T) {
 	s := newSiteOfThree(t)
 	policy, l := DefaultPolicy(), uplinks{}

@@ -7,11 +7,11 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// AnyEpoch as the PartitionEpoch of a change disables the check of the epoch.
+// AnyEpoch, used as the PartitionEpoch of a change, disables the epoch check.
 const AnyEpoch int32 = -1
 
-// elect changes the leader. An unclean election, on an operator's request, may select a
-// replica that is not in sync. It is refused if an in-sync replica can lead.
+// elect changes the leader. An unclean election, which only an operator requests, may select a replica that
+// is not in sync. It is rejected if an in-sync replica can lead.
 func (d *draft) elect(e *metadata.Elect) metadata.Result {
 	p := d.img.Partition(e.Partition)
 	switch {
@@ -29,11 +29,12 @@ func (d *draft) elect(e *metadata.Elect) metadata.Result {
 	return d.withPartition(e.Partition, r)
 }
 
-// electClean elects a replica that is in sync. It may be evacuated: a leader that has restarted requests the replica with
-// the most records, or else it could never lead. Decide gives the leadership back.
+// electClean elects an in-sync replica, even an evacuated one. A restarted leader asks for the replica with
+// the most records to be elected, since it could otherwise never lead again. Decide later moves the
+// leadership back.
 func (d *draft) electClean(e *metadata.Elect, p *metadata.PartitionState) metadata.Result {
 	n := e.Node
-	if n == metadata.NoNode { // prefer another one: the leader itself may have proposed this
+	if n == metadata.NoNode { // prefer a different replica, since the leader itself may have proposed this
 		if n = successor(d.img, p, p.Leader); n == metadata.NoNode {
 			n = successor(d.img, p, metadata.NoNode)
 		}
@@ -66,12 +67,12 @@ func (d *draft) electUnclean(e *metadata.Elect, p *metadata.PartitionState) meta
 	next.ISR, next.Leader = []metadata.NodeID{n}, n
 	next.Unclean++
 	d.put(e.Partition, next, true)
-	d.disqualify(e.Partition, p.Replicas...) // the new leader's log decides what is acknowledged
+	d.disqualify(e.Partition, p.Replicas...) // the new leader's log now defines what is acknowledged
 	return metadata.Result{}
 }
 
-// MostComplete returns the best leader for an unclean election: the replica with the most complete log among those in ends
-// (KIP-966). Of equal ones it takes the first in p.Replicas. It returns NoNode if ends has no replica.
+// MostComplete returns the best leader for an unclean election: the replica in ends with the most complete
+// log (KIP-966). Ties go to the first in p.Replicas. It returns NoNode if ends contains no replica.
 func MostComplete(p *metadata.PartitionState, ends map[metadata.NodeID]metadata.LogEnd) metadata.NodeID {
 	best := metadata.NoNode
 	for _, n := range p.Replicas {
@@ -82,9 +83,10 @@ func MostComplete(p *metadata.PartitionState, ends map[metadata.NodeID]metadata.
 	return best
 }
 
-// uncleanLeader selects the leader of an unclean election that names none. Only earlier versions proposed these, and their
-// raft logs have to replay as before. It prefers the last in-sync replica, unless its card was replaced. Then come the
-// other replicas, and last those that a reassignment is adding.
+// uncleanLeader selects the leader for an unclean election that does not name one. Only earlier versions
+// proposed such elections, and their raft logs must replay identically. It prefers the last in-sync replica,
+// unless that gateway's disk was replaced, then the other replicas, and finally those that a reassignment is
+// adding.
 func (d *draft) uncleanLeader(p *metadata.PartitionState) metadata.NodeID {
 	settled := without(p.Replicas, p.Adding...)
 	lists := [][]metadata.NodeID{p.LastISR, settled, p.Replicas}

@@ -6,16 +6,19 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// This file has the eligible leader replicas (ELR) of KIP-966.
+// This file implements eligible leader replicas (ELR), from KIP-966.
 //
-// The high watermark does not move while the ISR is smaller than min_insync. So a replica that leaves such an ISR, or makes
-// it that small, keeps every acknowledged record until the ISR is large enough again.
+// The high watermark does not advance while the ISR is smaller than min_insync. A replica that leaves such an
+// ISR, or whose departure makes it that small, therefore has every acknowledged record until the ISR is large
+// enough again.
 //
-// Apply maintains the ELR, but no other field and no refusal depends on it. Only Decide acts on it. So a raft log from
-// before the ELR still replays to the same leaders and epochs: see DESIGN.md.
+// Apply maintains the ELR, but no other field and no rejection depends on it; only Decide acts on it. As a
+// result, a raft log written before the ELR existed still replays to the same leaders and epochs. See
+// DESIGN.md.
 
-// hasFrozenWatermark reports whether a partition can't acknowledge records with its ISR. A stream with weaker acks
-// acknowledges them on the leader alone, so a replica outside of its ISR may lack any number. An adopted stream takes no records at all.
+// hasFrozenWatermark reports whether a partition is unable to acknowledge records with its current ISR. That
+// never holds for a stream with weaker acks, where the leader acknowledges on its own and a replica outside
+// the ISR may lack any number of records. It always holds for an adopted stream, which accepts no records.
 func hasFrozenWatermark(c metadata.StreamConfig, p *metadata.PartitionState) bool {
 	return metadata.IsAdopted(c.Name) || c.Acks == metadata.AcksAll && len(p.ISR) < MinInsync(c, p.Settled())
 }
@@ -28,16 +31,17 @@ func nextELR(c metadata.StreamConfig, old, next *metadata.PartitionState) []meta
 	return without(within(next.Replicas, slices.Concat(old.ISR, old.ELR)), next.ISR...)
 }
 
-// disqualify removes replicas that may lack acknowledged records from the ELR. Call it after put, which adds all that
-// leave the ISR.
+// disqualify removes replicas that may lack acknowledged records from the ELR. Call it after put, which adds
+// every replica that leaves the ISR.
 func (d *draft) disqualify(id metadata.PartitionID, nodes ...metadata.NodeID) {
 	if elr := d.img.Partition(id).ELR; len(within(elr, nodes)) > 0 {
 		d.stream(id.Stream).Partitions[id.Partition].ELR = without(elr, nodes...)
 	}
 }
 
-// ElectEligible returns the change that makes an eligible replica the leader of a partition that has none. It loses no
-// acknowledged record. ok is false if the partition has a leader, or if all eligible replicas are fenced.
+// ElectEligible returns the change that makes an eligible replica the leader of a leaderless partition,
+// without losing any acknowledged record. ok is false if the partition has a leader or all eligible replicas
+// are fenced.
 func ElectEligible(img *metadata.Image, id metadata.PartitionID) (c metadata.Change, ok bool) {
 	p := img.Partition(id)
 	if p.Leader != metadata.NoNode {
@@ -51,15 +55,17 @@ func ElectEligible(img *metadata.Image, id metadata.PartitionID) (c metadata.Cha
 	return c, true
 }
 
-// isReturning reports whether a fenced gateway has just been seen alive, so that it is about to register. The last in-sync
-// replica is worth that wait: it has the records even if the disk of an eligible one has lied about its last flush.
+// isReturning reports whether a fenced gateway has just been seen alive, and so is about to register. The
+// last in-sync replica is worth waiting for: it has the records even if an eligible replica's disk did not
+// honor its last fsync.
 func (d *decider) isReturning(n metadata.NodeID) bool {
 	l := d.liveOf(n)
 	return l.Alive && l.For < d.policy.RegisterWithin
 }
 
-// readmit proposes to add an eligible replica to the ISR, if the leader has a handicap. Then leaders can elect it. It could
-// not join by itself, since it can't fetch from a leader that is cut off or whose disk has failed.
+// readmit proposes adding an eligible replica to the ISR if the leader has a penalty, so that the replica can
+// then be elected. It can't rejoin the ISR the usual way, because it can't fetch from a leader that is
+// isolated or whose disk has failed.
 func (d *decider) readmit(id metadata.PartitionID, p *metadata.PartitionState) {
 	if p.Leader == metadata.NoNode {
 		return

@@ -34,7 +34,7 @@ func (s *site) wantAvailable(history string) {
 	})
 }
 
-// A site is shut down in any order. Then any gateway of three, or any two of five, stay off.
+// A site is shut down in any order, and then any one of three gateways, or any two of five, stay down.
 func TestShutdownInAnyOrder(t *testing.T) {
 	for seed := range uint64(80) {
 		r := rand.New(rand.NewPCG(seed, 0))
@@ -58,7 +58,7 @@ func TestShutdownInAnyOrder(t *testing.T) {
 	}
 }
 
-// Gateways 2 and 1 are eligible and last in sync, and both are off.
+// Gateway 2 is eligible, gateway 1 is the last in-sync replica, and both are down.
 func TestEligibilityEnds(t *testing.T) {
 	register := func(change func(*metadata.Register)) func(*site) {
 		return func(s *site) {
@@ -156,7 +156,8 @@ func TestEligibleReplicaReplacesStalledLeader(t *testing.T) {
 	s.want(s0, "2/1 [1 2 3] [1 2]")
 }
 
-// Two gateways of five fail at once. Partitions that had replicas on both get another one long before ReplaceAfter.
+// Two of five gateways fail at once. Partitions that had replicas on both get a new one long before
+// ReplaceAfter.
 func TestRescue(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d", "e")
 	s.stream("s", 30, 3, 0)
@@ -191,7 +192,8 @@ func TestRescueFromFailingDisk(t *testing.T) {
 	}
 }
 
-// A stream is created during a shutdown, when only the last gateway is still registered. That one stays off.
+// A stream is created during a shutdown, when only one gateway is still registered. That gateway then stays
+// down.
 func TestStreamCreatedWhileGatewaysAreDown(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.fence(1)
@@ -208,7 +210,8 @@ func TestStreamCreatedWhileGatewaysAreDown(t *testing.T) {
 	s.wantAvailable("without the last gateway")
 }
 
-// With default settings, any two gateways of five may stay off after a shutdown, even the last two that were in sync.
+// With the default configuration, any two of five gateways may stay down after a shutdown, even the last two
+// that were in sync.
 func TestTwoOfFiveStayOff(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d", "e")
 	s.stream("s", 10, 0, 0)
@@ -223,7 +226,7 @@ func TestTwoOfFiveStayOff(t *testing.T) {
 	s.wantAvailable("without the last two")
 }
 
-// Raft logs and snapshots from before the ELR lack it. They must still lead to the same leaders, ISRs and epochs.
+// Raft logs and snapshots that predate the ELR must still produce the same leaders, ISRs and epochs.
 func TestApplyDoesNotDependOnELR(t *testing.T) {
 	withoutELR := func(img *metadata.Image) *metadata.Image {
 		img = deepClone(img)
@@ -240,7 +243,7 @@ func TestApplyDoesNotDependOnELR(t *testing.T) {
 			}
 			w.apply(c)
 			if got, _ := Apply(before, before.Index+1, c); !reflect.DeepEqual(withoutELR(got), withoutELR(w.img)) {
-				t.Fatalf("seed %d: %s has another result without the ELR", seed, describe(c))
+				t.Fatalf("seed %d: %s has a different result without the ELR", seed, describe(c))
 			}
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// assignSource sets the gateway that reads an external broker. NoNode removes it.
+// assignSource sets the gateway that reads from an external broker. NoNode removes the assignment.
 func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 	if err := checkText("source", a.Source, NameMax, true); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
@@ -28,7 +28,7 @@ func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 	case !slices.Contains(m.Sources, a.Source):
 		return refuse(metadata.ErrIneligibleReplica, "%s has no source %q in its configuration", m.Name, a.Source)
 	case !assigned && len(d.img.Sources) >= SourcesMax:
-		return refuse(metadata.ErrNotAllowed, "the site reads %d sources, which is the maximum", SourcesMax)
+		return refuse(metadata.ErrNotAllowed, "the site already reads %d sources, which is the maximum", SourcesMax)
 	}
 	if !assigned || now != a.Node {
 		d.sources()[a.Source] = a.Node
@@ -36,8 +36,8 @@ func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 	return metadata.Result{}
 }
 
-// putClock stores the time of a boot. If there are too many, it deletes the oldest entry,
-// because records from that boot have probably been drained.
+// putClock stores the time of a boot. If there are too many entries it deletes the oldest, because the
+// records from that boot have probably been drained.
 func (d *draft) putClock(c *metadata.PutClock) metadata.Result {
 	if err := checkText("boot ID", c.Boot, NameMax, true); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
@@ -60,7 +60,7 @@ func (d *draft) putClock(c *metadata.PutClock) metadata.Result {
 	return metadata.Result{}
 }
 
-// oldestClock returns the boot ID with the lowest index. Each entry has a different one.
+// oldestClock returns the boot ID with the lowest index. Indexes are unique.
 func oldestClock(img *metadata.Image) (oldest string) {
 	first := uint64(math.MaxUint64)
 	for boot, c := range img.Clocks {

@@ -8,8 +8,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// TestPartitionStateFields checks equalState and Clone for every field of PartitionState, also for fields that are added
-// later. equalState ignores only epochs and the ELR.
+// TestPartitionStateFields checks equalState and Clone against every field of PartitionState, including
+// fields added later. equalState ignores only the epochs and the ELR.
 func TestPartitionStateFields(t *testing.T) {
 	for i := range reflect.TypeFor[metadata.PartitionState]().NumField() {
 		var before, after metadata.PartitionState

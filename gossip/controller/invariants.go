@@ -8,14 +8,14 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// ValidateImage returns an error if an image violates an invariant. Tests and the simulator
-// call it after each change.
+// ValidateImage returns an error that describes the violation if an image breaks an invariant. Tests and the
+// simulator call it after every change.
 func ValidateImage(img *metadata.Image) error {
 	names := map[string]metadata.NodeID{}
 	for n, m := range img.Members {
 		switch {
 		case n != m.ID || n < 1 || n >= img.NextID:
-			return fmt.Errorf("member %d (%s) has the node ID %d, and %d is the next", n, m.Name, m.ID, img.NextID)
+			return fmt.Errorf("member %d (%s) has node ID %d, but the next ID is %d", n, m.Name, m.ID, img.NextID)
 		case m.Incarnation < 1 || m.Weight < 1:
 			return fmt.Errorf("member %s has incarnation %d and weight %d", m.Name, m.Incarnation, m.Weight)
 		}
@@ -49,9 +49,9 @@ func checkDrains(img *metadata.Image) error {
 		p := img.Partition(id)
 		switch {
 		case p == nil || x.LeaderEpoch > p.LeaderEpoch || len(x.Cursor) > CursorBytesMax:
-			return fmt.Errorf("drain of %s: no such partition or epoch (%d), or too large", id, x.LeaderEpoch)
+			return fmt.Errorf("drain of %s: no such partition or epoch (%d), or the cursor is too large", id, x.LeaderEpoch)
 		case x.Node < 0 || x.Node > 0 && (x.Node == p.Leader || !mayLead(img, p, x.Node)) || x.Epoch < 0:
-			return fmt.Errorf("%s has the drainer %d (epoch %d), which is its leader, fenced or not in sync", id, x.Node, x.Epoch)
+			return fmt.Errorf("%s has drainer %d (epoch %d), which is its leader, fenced or not in sync", id, x.Node, x.Epoch)
 		}
 	}
 	return nil
@@ -71,7 +71,7 @@ func checkClocks(img *metadata.Image) error {
 func checkSources(img *metadata.Image) error {
 	for s, n := range img.Sources {
 		if _, ok := img.Members[n]; !ok {
-			return fmt.Errorf("source %q is read by %d, which is no member", s, n)
+			return fmt.Errorf("source %q is read by %d, which is not a member", s, n)
 		}
 	}
 	return nil
@@ -80,7 +80,7 @@ func checkSources(img *metadata.Image) error {
 func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.PartitionState) error {
 	for _, n := range p.Replicas {
 		if _, ok := img.Members[n]; !ok {
-			return fmt.Errorf("replica %d is no member", n)
+			return fmt.Errorf("replica %d is not a member", n)
 		}
 	}
 	for _, n := range p.ISR {
@@ -93,28 +93,28 @@ func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.Pa
 	case len(p.Replicas) == 0 || hasDuplicates(p.Replicas):
 		return fmt.Errorf("no replicas, or duplicates")
 	case len(without(p.ISR, p.Replicas...)) > 0 || hasDuplicates(p.ISR):
-		return fmt.Errorf("the ISR has duplicates, or members that are no replicas")
+		return fmt.Errorf("the ISR has duplicates, or members that are not replicas")
 	case len(without(p.LastISR, p.Replicas...)) > 0 || (len(p.ISR) == 0) != (len(p.LastISR) > 0) || (p.LastLost || p.LastLogs.Store != "") && len(p.LastISR) == 0:
 		return fmt.Errorf("LastISR is not a replica, or does not match the ISR")
 	case !slices.Equal(p.ELR, nextELR(img.Streams[id.Stream].Config, p, p)):
-		return fmt.Errorf("the ELR has members that are in sync or no replicas, or the partition can acknowledge records without them")
+		return fmt.Errorf("the ELR has members that are in sync or are not replicas, or the partition can acknowledge records without them")
 	case p.Leader != metadata.NoNode && !mayLead(img, p, p.Leader):
 		return fmt.Errorf("the leader is fenced or not in sync")
 	case p.Leader == metadata.NoNode && candidate != metadata.NoNode:
 		return fmt.Errorf("there is no leader, although %d may lead", candidate)
 	case len(without(p.Adding, p.Replicas...)) > 0 || len(without(p.Removing, p.Replicas...)) > 0 || len(within(p.Adding, p.Removing)) > 0:
-		return fmt.Errorf("the added and removed replicas overlap, or are no replicas")
+		return fmt.Errorf("the added and removed replicas overlap, or are not replicas")
 	case len(finalReplicas(p)) == 0 || len(finalReplicas(p)) > replicasMax(id.Stream) || p.Settled() < 1:
 		return fmt.Errorf("too few or too many replicas after the reassignment")
 	}
 	return nil
 }
 
-// ValidateStep returns an error if no single change can lead from one image to the other.
-// For example, epochs, incarnations and IDs never fall.
+// ValidateStep returns an error if no single change could lead from one image to the other. For example,
+// epochs, incarnations and IDs never decrease.
 func ValidateStep(before, after *metadata.Image) error {
 	if after.NextID < before.NextID || before.Site != "" && after.Site != before.Site {
-		return fmt.Errorf("the next node ID fell from %d to %d, or the site %q became %q", before.NextID, after.NextID, before.Site, after.Site)
+		return fmt.Errorf("the next node ID decreased from %d to %d, or the site %q became %q", before.NextID, after.NextID, before.Site, after.Site)
 	}
 	for n, b := range before.Members {
 		if a, ok := after.Members[n]; ok && (a.Incarnation < b.Incarnation || a.Name != b.Name) {
@@ -162,19 +162,19 @@ func checkEpochs(b, a *metadata.PartitionState, isNewEra bool) error {
 	}
 	switch changed := !equalState(b, a) || leaderRise != 0; {
 	case leaderRise != 0 && leaderRise != step || partitionRise != 0 && partitionRise != step:
-		return fmt.Errorf("an epoch fell, or rose by more than one step")
+		return fmt.Errorf("an epoch decreased, or increased by more than one step")
 	case changed != (partitionRise == step):
-		return fmt.Errorf("the partition epoch has to rise with each change, and only then")
+		return fmt.Errorf("the partition epoch must increase with every change, and only then")
 	case len(without(a.ELR, slices.Concat(b.ISR, b.ELR)...)) > 0:
-		return fmt.Errorf("a replica became eligible that was not in sync")
+		return fmt.Errorf("a replica that was not in sync became eligible")
 	case a.Leader != b.Leader && leaderRise == 0:
 		return fmt.Errorf("a new leader in the same epoch")
 	case a.Unclean < b.Unclean || a.Unclean > b.Unclean && (leaderRise == 0 || len(a.ISR) != 1):
-		return fmt.Errorf("an unclean election has to begin a leader epoch with one replica in sync")
+		return fmt.Errorf("an unclean election must begin a leader epoch with one replica in sync")
 	case a.Unclean == b.Unclean && b.Leader != metadata.NoNode && len(a.ISR) > 0 && len(b.Removing) == 0 && !slices.ContainsFunc(a.ISR, b.InISR):
 		return fmt.Errorf("no member of the old ISR is in the new one")
 	case b.Leader == metadata.NoNode && len(without(a.ISR, b.ISR...)) > 0 && (leaderRise == 0 || len(a.ISR) != 1):
-		return fmt.Errorf("a partition without a leader has to continue in a new leader epoch, with one replica in sync")
+		return fmt.Errorf("a partition without a leader must resume in a new leader epoch, with one replica in sync")
 	}
 	return nil
 }

@@ -2,15 +2,14 @@ package controller
 
 import "cistern/gossip/metadata"
 
-// mayLead reports whether n is in sync and not fenced. Then it has all confirmed records.
+// mayLead reports whether n is in sync and not fenced, in which case it has all acknowledged records.
 func mayLead(img *metadata.Image, p *metadata.PartitionState, n metadata.NodeID) bool {
 	m, ok := img.Members[n]
 	return ok && !m.Fenced && p.InISR(n)
 }
 
-// successor returns the first replica that may lead, beginning with the preferred
-// leader. It skips the node except, and takes an evacuated gateway only if there is no
-// other. NoNode: no replica may lead.
+// successor returns the first replica that may lead, starting with the preferred leader and skipping except.
+// It picks an evacuated gateway only as a last resort, and returns NoNode if no replica may lead.
 func successor(img *metadata.Image, p *metadata.PartitionState, except metadata.NodeID) metadata.NodeID {
 	second := metadata.NoNode
 	for _, n := range p.Replicas {
@@ -27,7 +26,7 @@ func successor(img *metadata.Image, p *metadata.PartitionState, except metadata.
 	return second
 }
 
-// withLeader returns p with a leader that may lead. It keeps the current one if possible.
+// withLeader returns p with a valid leader, keeping the current one if possible.
 func (d *draft) withLeader(p metadata.PartitionState) metadata.PartitionState {
 	if p.Leader == metadata.NoNode || !mayLead(d.img, &p, p.Leader) {
 		p.Leader = successor(d.img, &p, metadata.NoNode)
@@ -35,8 +34,8 @@ func (d *draft) withLeader(p metadata.PartitionState) metadata.PartitionState {
 	return p
 }
 
-// completeReassignment completes the reassignment of p, if all new replicas are in sync. Enough of
-// the remaining replicas have to be in sync as well: MinInsync, or as many as before.
+// completeReassignment completes p's reassignment once all new replicas are in sync. Enough of the remaining
+// replicas must be in sync too: MinInsync, or as many as are in sync now if that is fewer.
 func completeReassignment(c metadata.StreamConfig, p metadata.PartitionState) metadata.PartitionState {
 	if len(p.Adding)+len(p.Removing) == 0 || len(without(p.Adding, p.ISR...)) > 0 {
 		return p

@@ -6,9 +6,10 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// isCutOff reports whether a gateway can't work as the leader of a partition although it is alive, because others can't
-// connect to it. Then it lacks followers for min_insync, or most gateways can't send it records. Or it can't connect to the raft
-// leader, and so waits for ever to remove the missing follower from the ISR.
+// isCutOff reports whether a live gateway is unable to serve as a partition's leader because others can't
+// connect to it. That is the case if it has too few followers for min_insync, if most gateways can't send it
+// records, or if it can't connect to the raft leader and so would wait forever to remove the missing follower
+// from the ISR.
 func (d *decider) isCutOff(id metadata.PartitionID, p *metadata.PartitionState, n metadata.NodeID) bool {
 	name := d.img.Members[n].Name
 	var up, failing, replicas int
@@ -27,8 +28,8 @@ func (d *decider) isCutOff(id metadata.PartitionID, p *metadata.PartitionState, 
 	return failing > 0 && (!canPropose || replicas < MinInsync(d.img.Streams[id.Stream].Config, p.Settled()) || 2*failing > up)
 }
 
-// handicap ranks a gateway as the leader of a partition; 0 is best. A card that stalls delays records, a gateway that is cut off
-// confirms none. Leaders only move to a lower handicap, so they don't move in circles.
+// handicap ranks a gateway as the leader of a partition; 0 is best. A stalling disk only delays records,
+// whereas an isolated gateway acknowledges none. Leadership moves only to a lower penalty, so it can't cycle.
 func (d *decider) handicap(id metadata.PartitionID, p *metadata.PartitionState, n metadata.NodeID) int {
 	if d.isCutOff(id, p, n) {
 		return int(DiskFails) + 1
@@ -36,7 +37,8 @@ func (d *decider) handicap(id metadata.PartitionID, p *metadata.PartitionState, 
 	return int(d.live[d.img.Members[n].Name].Disk)
 }
 
-// betterLeader returns the in-sync replica with the lowest handicap, or NoNode if none is better than the leader.
+// betterLeader returns the in-sync replica with the lowest penalty, or NoNode if none is better than the
+// leader.
 func (d *decider) betterLeader(id metadata.PartitionID, p *metadata.PartitionState) metadata.NodeID {
 	if p.Leader == metadata.NoNode {
 		return metadata.NoNode

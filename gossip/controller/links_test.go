@@ -8,7 +8,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Gateway a leads the partition, and c the quorum. Leaders move away from a gateway that others can't connect to, if that helps, and then stay.
+// Gateway a leads the partition and c leads the quorum. Leadership moves away from a gateway that others
+// can't connect to, if that helps, and then stays put.
 func TestDecideMovesLeaderThatIsCutOff(t *testing.T) {
 	type links = map[string][]string // the gateways that each one can't connect to
 	a, both := []string{"a"}, []string{"b", "c"}
@@ -26,7 +27,7 @@ func TestDecideMovesLeaderThatIsCutOff(t *testing.T) {
 		"no link to the raft leader": {[]metadata.NodeID{1, 2, 3}, 2, links{"a": {"c"}, "c": a}, nil, 2},
 		"all links":                  {[]metadata.NodeID{1, 2, 3}, 2, links{"a": both, "b": {"a", "c"}, "c": {"a", "b"}}, nil, 1},
 		"only c reaches all":         {[]metadata.NodeID{1, 2, 3}, 3, links{"a": {"b"}, "b": a}, nil, 3},
-		"the others have slow cards": {[]metadata.NodeID{1, 2, 3}, 2, links{"b": a, "c": a}, []metadata.NodeID{2, 3}, 2},
+		"the others have slow disks": {[]metadata.NodeID{1, 2, 3}, 2, links{"b": a, "c": a}, []metadata.NodeID{2, 3}, 2},
 		"two replicas, one needed":   {[]metadata.NodeID{1, 2}, 1, links{"a": both, "b": a, "c": a}, nil, 2},
 		"two replicas, both needed":  {[]metadata.NodeID{1, 2}, 2, links{"a": both, "b": a, "c": a}, nil, 1},
 	} {
@@ -50,7 +51,7 @@ func TestDecideMovesLeaderThatIsCutOff(t *testing.T) {
 				}
 			}
 			if got := s.img.Partition(s0).Leader; got != test.want || elections > 1 {
-				t.Errorf("gateway %d leads after %d elections, want %d after one at most", got, elections, test.want)
+				t.Errorf("gateway %d leads after %d elections, want %d after at most one", got, elections, test.want)
 			}
 		})
 	}

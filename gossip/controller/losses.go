@@ -7,8 +7,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// MayPark reports whether gateways of the site acknowledge records that only they have, when they can't reach a leader. Then no
-// other gateway knows of these records.
+// MayPark reports whether a gateway of the site may acknowledge records that only it holds when it can't
+// reach a leader. No other gateway knows about such records.
 func MayPark(img *metadata.Image) bool {
 	for name, s := range img.Streams {
 		if metadata.IsReserved(name) || metadata.IsOfDownlink(name) || !s.Config.Drains() {
@@ -22,7 +22,7 @@ func MayPark(img *metadata.Image) bool {
 	return false
 }
 
-// noteDiskGone is called when the site continues without the logs that m has registered.
+// noteDiskGone records a possible loss when the site continues without the logs that m registered.
 func (d *draft) noteDiskGone(m *metadata.Member) {
 	if !m.Fenced || d.img.IsSetAside(m.Logs()) { // the disk still works, and its gateway drains it
 		return
@@ -50,19 +50,20 @@ func (d *draft) putUnreplicated(x *metadata.PutUnreplicated) metadata.Result {
 	return metadata.Result{}
 }
 
-// noteUncleanElection is called with the state of a partition before its unclean election.
+// noteUncleanElection records a possible loss. p is the state of the partition before its unclean election.
 func (d *draft) noteUncleanElection(id metadata.PartitionID, p *metadata.PartitionState) {
 	loss := metadata.Loss{Cause: metadata.LossUncleanElection, Stream: metadata.Origin(id.Stream), Records: d.old.Drains[id].Backlog}
 	if last := slices.Concat(p.ISR, p.LastISR); len(last) > 0 {
 		loss.Gateway = d.old.NameOf(last[0])
 	}
-	if metadata.IsAdopted(id.Stream) && loss.Records == 0 { // all were drained
+	if metadata.IsAdopted(id.Stream) && loss.Records == 0 { // everything was drained
 		return
 	}
 	d.addUncertainLoss(loss)
 }
 
-// addUncertainLoss adds a loss, or its records to an earlier one of the same kind. The sum is unknown if either number is.
+// addUncertainLoss adds a loss, merging its record count into an earlier loss of the same kind. The sum is
+// unknown if either count is.
 func (d *draft) addUncertainLoss(loss metadata.Loss) {
 	if i := indexOfLoss(d.img.Losses, loss); i >= 0 {
 		if earlier := d.img.Losses[i].Records; earlier > 0 && loss.Records > 0 {
@@ -81,8 +82,8 @@ func indexOfLoss(all []metadata.Loss, l metadata.Loss) int {
 	})
 }
 
-// addLoss adds a loss, or replaces the one that differs only in Records. If the list is full, the oldest entry makes room: the
-// warning stays all the same.
+// addLoss adds a loss, or replaces the entry that differs from it only in Records. If the list is full, the
+// oldest entry is dropped; the warning remains either way.
 func (d *draft) addLoss(l metadata.Loss) {
 	all := slices.Clone(d.img.Losses)
 	if i := indexOfLoss(all, l); i >= 0 {
@@ -93,7 +94,7 @@ func (d *draft) addLoss(l metadata.Loss) {
 	d.img.Losses = all[max(0, len(all)-metadata.MaxLosses):]
 }
 
-// putLoss stores a loss that a gateway has found on its disk, or by comparing its raft log.
+// putLoss stores a loss that a gateway discovered on its disk or by comparing its raft log.
 func (d *draft) putLoss(l *metadata.Loss) metadata.Result {
 	if err := cmp.Or(checkText("gateway", l.Gateway, NameMax, true), checkText("store ID", l.Store, NameMax, true)); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)

@@ -7,9 +7,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// fence removes a dead gateway from every leadership and every ISR. If it is the last
-// member of an ISR it stays there, and the partition has no leader until it returns or Decide
-// elects an eligible replica.
+// fence removes a dead gateway from every leadership and every ISR. If it is the last member of an ISR it
+// stays there, and the partition has no leader until it returns or Decide elects an eligible replica.
 func (d *draft) fence(f *metadata.Fence) metadata.Result {
 	m, ok := d.img.Members[f.Node]
 	switch {
@@ -32,8 +31,8 @@ func (d *draft) fence(f *metadata.Fence) metadata.Result {
 	return metadata.Result{}
 }
 
-// evacuate moves the leaderships of a gateway to others, before it is switched off. The
-// gateway keeps its replicas and remains a follower.
+// evacuate moves a gateway's leaderships to other gateways, in preparation for shutting it down. The gateway
+// keeps its replicas and remains a follower.
 func (d *draft) evacuate(n *metadata.Evacuate) metadata.Result {
 	m, ok := d.img.Members[n.Node]
 	if !ok {
@@ -54,19 +53,19 @@ func (d *draft) evacuate(n *metadata.Evacuate) metadata.Result {
 	return metadata.Result{}
 }
 
-// removeMember removes a gateway from the site. Other gateways get its replicas at
-// once, and fetch the records from the leaders.
+// removeMember removes a gateway from the site. Its replicas are immediately reassigned to other gateways,
+// which fetch the records from the leaders.
 func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 	m, ok := d.img.Members[r.Node]
 	switch {
 	case !ok:
 		return unknownMember(r.Node)
 	case !m.Fenced && !m.Evacuated:
-		return refuse(metadata.ErrNotAllowed, "%s is alive; switch it off, or evacuate it first: `cistern site evacuate %s`", m.Name, m.Name)
+		return refuse(metadata.ErrNotAllowed, "%s is alive; shut it down or evacuate it first: `cistern site evacuate %s`", m.Name, m.Name)
 	}
 	if needed := neededBy(d.img, &m); len(needed) > 0 {
 		return refuse(metadata.ErrNotAllowed, "%s is needed: without it, too few replicas of %s are in sync; wait until others have caught up, "+
-			"or give its records up (cistern partitions elect --unclean)", m.Name, listSome(needed))
+			"or discard its records (cistern partitions elect --unclean)", m.Name, listSome(needed))
 	}
 	d.noteDiskGone(&m)
 	delete(d.members(), m.ID)
@@ -84,8 +83,7 @@ func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 	return metadata.Result{}
 }
 
-// neededBy returns the partitions that would have no in-sync replica without m, or fewer
-// than MinInsync.
+// neededBy returns the partitions that, without m, would have no in-sync replica or fewer than MinInsync.
 func neededBy(img *metadata.Image, m *metadata.Member) []metadata.PartitionID {
 	var out []metadata.PartitionID
 	each(img, func(id metadata.PartitionID, p *metadata.PartitionState) {
@@ -98,8 +96,8 @@ func neededBy(img *metadata.Image, m *metadata.Member) []metadata.PartitionID {
 	return out
 }
 
-// replaced returns p with another gateway in place of gone. If there is no other, p has
-// one replica less.
+// replaced returns p with another gateway in place of gone. If there is no other gateway, p ends up with one
+// replica fewer.
 func replaced(pl *placement, id metadata.PartitionID, p metadata.PartitionState, gone metadata.NodeID) metadata.PartitionState {
 	swap := func(list []metadata.NodeID, by ...metadata.NodeID) []metadata.NodeID {
 		if i := slices.Index(list, gone); i >= 0 {
@@ -112,7 +110,7 @@ func replaced(pl *placement, id metadata.PartitionID, p metadata.PartitionState,
 		by = pl.pick(id, without(p.Replicas, gone), 1)
 	}
 	p.ISR, p.Removing = without(p.ISR, gone), without(p.Removing, gone)
-	// A new replica that is in sync already is no longer being added.
+	// A new replica that is already in sync no longer counts as being added.
 	p.Adding = without(swap(p.Adding, by...), p.ISR...)
 	p.Replicas = swap(p.Replicas, by...)
 	return p

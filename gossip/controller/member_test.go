@@ -41,7 +41,8 @@ func TestRegisterIncarnations(t *testing.T) {
 	}
 }
 
-// A gateway with a new card can register after its old incarnation is fenced. It leaves every ISR, since its card is empty.
+// A gateway with a new disk can register once its old incarnation is fenced. It leaves every ISR, since its
+// disk is empty.
 func TestRegisterWithNewCard(t *testing.T) {
 	s := newSiteOfThree(t)
 	r := s.registration("a")
@@ -54,7 +55,8 @@ func TestRegisterWithNewCard(t *testing.T) {
 	s.want(s0, "2/1 [1 2 3] [1 2 3]")
 }
 
-// A registration with Unclean is repeated, since its answer was lost. It removes the gateway from ISRs only once.
+// An Unclean registration is retried because its response was lost. It removes the gateway from ISRs only
+// once.
 func TestRepeatedUncleanRegistration(t *testing.T) {
 	s := newSiteOfThree(t)
 	r := s.registration("a")
@@ -70,7 +72,7 @@ func TestRepeatedUncleanRegistration(t *testing.T) {
 	}
 	s.want(s0, "1/2 [1 2 3] [1]")
 
-	// The same process registers again with Unclean, since flash has lost records meanwhile.
+	// The same process registers again with Unclean, because its disk has since lost records.
 	s = newSiteOfThree(t)
 	r = s.registration("a")
 	s.do(metadata.Change{Register: r})
@@ -81,7 +83,7 @@ func TestRepeatedUncleanRegistration(t *testing.T) {
 	}
 }
 
-// The last in-sync replica registers with Unclean, and later with a new card.
+// The last in-sync replica registers with Unclean, and later with a new disk.
 func TestUncleanThenNewCard(t *testing.T) {
 	s := newSite(t, "a")
 	s.stream("s", 1, 1, 1)
@@ -119,11 +121,11 @@ func TestEvacuate(t *testing.T) {
 	}
 	evacuate(1, false)
 	evacuate(2, false)
-	s.want(s0, "3/4 [1 2 3] [1 2 3]") // leaderships return later, by Decide
+	s.want(s0, "3/4 [1 2 3] [1 2 3]") // Decide moves the leaderships back later
 }
 
-// TestEvacuatedLeadsForMoment: the leader has restarted, and an evacuated gateway has records that it lacks. So the leader
-// requests the election of that gateway, and leads again when it has these records.
+// The leader has restarted, and an evacuated gateway has records that it lacks. The leader therefore asks for
+// that gateway to be elected, and leads again once it has those records.
 func TestEvacuatedLeadsForMoment(t *testing.T) {
 	s := newSiteOfThree(t)
 	for _, n := range []metadata.NodeID{2, 3} {
@@ -154,7 +156,7 @@ func TestRemoveMember(t *testing.T) {
 	}
 	s.catchUp()
 	s.fence(3)
-	s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 3}}) // no gateway is left for another replica
+	s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 3}}) // no gateway is left to take a replacement replica
 	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if len(p.Replicas) != 2 || len(p.ISR) != 2 {
 			t.Errorf("%s: got %+v, want 2 in-sync replicas", id, p)

@@ -6,8 +6,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// withPartition adds the current state of a partition to a result. After a refusal the
-// proposer needs it to continue.
+// withPartition adds the current state of a partition to a result. After a rejection, the proposer needs it
+// in order to retry.
 func (d *draft) withPartition(id metadata.PartitionID, r metadata.Result) metadata.Result {
 	if p := d.img.Partition(id); p != nil {
 		c := p.Clone()
@@ -42,9 +42,9 @@ func (d *draft) mayAlter(a *metadata.AlterPartition, p *metadata.PartitionState)
 	case a.PartitionEpoch != p.PartitionEpoch:
 		return refuse(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", a.Partition, p.PartitionEpoch, a.PartitionEpoch)
 	case len(a.ISR) > len(p.Replicas) || len(a.Incarnations) != len(a.ISR) || hasDuplicates(a.ISR):
-		return refuse(metadata.ErrInvalid, "%s: an ISR has each replica once, with its incarnation", a.Partition)
+		return refuse(metadata.ErrInvalid, "%s: the ISR must list each replica once, with its incarnation", a.Partition)
 	case !slices.Contains(a.ISR, a.Leader):
-		return refuse(metadata.ErrInvalid, "%s: the leader is missing in the ISR", a.Partition)
+		return refuse(metadata.ErrInvalid, "%s: the leader is missing from the ISR", a.Partition)
 	}
 	for i, n := range a.ISR {
 		m, ok := d.img.Members[n]
@@ -60,8 +60,8 @@ func (d *draft) mayAlter(a *metadata.AlterPartition, p *metadata.PartitionState)
 	return metadata.Result{}
 }
 
-// reassign sets the replicas of a partition. The old ones leave only when the new ones
-// are in sync, so records are never on fewer gateways than before.
+// reassign sets the replicas of a partition. The old replicas are removed only once the new ones are in sync,
+// so records are never on fewer gateways than before.
 func (d *draft) reassign(r *metadata.Reassign) metadata.Result {
 	p := d.img.Partition(r.Partition)
 	if p == nil {
@@ -71,8 +71,8 @@ func (d *draft) reassign(r *metadata.Reassign) metadata.Result {
 		return d.withPartition(r.Partition, res)
 	}
 	next := *p
-	// A replica that an earlier reassignment was still adding leaves at once if it is
-	// no longer wanted. If it is in sync it stays for now: it may be the last one.
+	// A replica that an earlier reassignment was still adding is dropped immediately if it is no longer
+	// wanted. If it is in sync it stays for now, because it may be the last such replica.
 	origin := without(p.Replicas, p.Adding...)
 	next.Removing = nil
 	for _, n := range without(p.Replicas, r.Replicas...) {
@@ -91,7 +91,7 @@ func (d *draft) mayReassign(r *metadata.Reassign, p *metadata.PartitionState) me
 	case r.PartitionEpoch != AnyEpoch && r.PartitionEpoch != p.PartitionEpoch:
 		return refuse(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", r.Partition, p.PartitionEpoch, r.PartitionEpoch)
 	case len(r.Replicas) == 0 || len(r.Replicas) > replicasMax(r.Partition.Stream) || hasDuplicates(r.Replicas):
-		return refuse(metadata.ErrInvalid, "%s: a partition has 1 to %d replicas, each on another gateway", r.Partition, replicasMax(r.Partition.Stream))
+		return refuse(metadata.ErrInvalid, "%s: a partition must have 1 to %d replicas, each on a different gateway", r.Partition, replicasMax(r.Partition.Stream))
 	}
 	for _, n := range r.Replicas {
 		m, ok := d.img.Members[n]
@@ -99,7 +99,7 @@ func (d *draft) mayReassign(r *metadata.Reassign, p *metadata.PartitionState) me
 		case !ok:
 			return unknownMember(n)
 		case m.Fenced && !p.IsReplica(n):
-			return refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced and can't get a replica", r.Partition, m.Name)
+			return refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced and can't be assigned a replica", r.Partition, m.Name)
 		}
 	}
 	return metadata.Result{}

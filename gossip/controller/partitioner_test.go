@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// partitionsOf returns the partitions of stream s that take the records of each gateway.
+// partitionsOf returns, for each gateway, the partitions of stream s that its records go to.
 func partitionsOf(img *metadata.Image) map[metadata.NodeID][]int32 {
 	all := map[metadata.NodeID][]int32{}
 	for n := range img.Members {
@@ -18,7 +18,7 @@ func partitionsOf(img *metadata.Image) map[metadata.NodeID][]int32 {
 	return all
 }
 
-// TestPartitionsAtAfterElections: with PartitionByGateway, each partition belongs to one gateway, also while others lead it.
+// With PartitionByGateway, each partition belongs to one gateway, even while another gateway leads it.
 func TestPartitionsAtAfterElections(t *testing.T) {
 	elections := 0
 	for seed := range uint64(30) {

@@ -6,8 +6,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Place returns the n members that should have a replica of a partition, the best first.
-// It selects members in as many zones as possible, and in each zone those with the best scores.
+// Place returns the n members that should hold a replica of a partition, best first. It spreads them over as
+// many zones as possible, and picks the best scores within each zone.
 func Place(members []metadata.Member, id metadata.PartitionID, n int) []metadata.NodeID {
 	pl := &placement{members: members, zone: map[metadata.NodeID]string{}}
 	for _, m := range members {
@@ -16,19 +16,18 @@ func Place(members []metadata.Member, id metadata.PartitionID, n int) []metadata
 	return pl.pick(id, nil, n)
 }
 
-// placement places the replicas of several partitions and counts those of each gateway.
-// With scores alone, some gateways would get a third more than others. So a gateway that
-// has its share already gets another replica only if all others have theirs too.
+// placement places the replicas of several partitions while counting how many each gateway has. With scores
+// alone, some gateways would get a third more than others, so a gateway that already has its fair share gets
+// another replica only if all the others have theirs too.
 type placement struct {
 	members  []metadata.Member // the candidates
 	zone     map[metadata.NodeID]string
 	replicas map[metadata.NodeID]int
-	leads    map[metadata.NodeID]int // number of partitions that prefer a gateway as their leader
-	limit    map[metadata.NodeID]int // share of the replicas
+	leads    map[metadata.NodeID]int // number of partitions for which each gateway is the preferred leader
+	limit    map[metadata.NodeID]int // each gateway's fair share of the replicas
 }
 
-// newPlacement counts the replicas in an image. added is the number of replicas that will be
-// placed.
+// newPlacement counts the replicas in an image. added is the number of replicas about to be placed.
 func newPlacement(img *metadata.Image, candidates []metadata.Member, added int) *placement {
 	pl := &placement{members: candidates, zone: map[metadata.NodeID]string{}, replicas: map[metadata.NodeID]int{},
 		leads: map[metadata.NodeID]int{}, limit: map[metadata.NodeID]int{}}
@@ -50,7 +49,7 @@ func newPlacement(img *metadata.Image, candidates []metadata.Member, added int) 
 	return pl
 }
 
-// shares returns the sums of the candidates' replicas and weights.
+// shares returns the candidates' total replica count and total weight.
 func (pl *placement) shares() (total, weights uint64) {
 	for i := range pl.members {
 		total += uint64(pl.replicas[pl.members[i].ID])
@@ -59,13 +58,13 @@ func (pl *placement) shares() (total, weights uint64) {
 	return total, weights
 }
 
-// finalReplicas returns the replicas of p after its reassignment.
+// finalReplicas returns the replicas that p will have once its reassignment completes.
 func finalReplicas(p *metadata.PartitionState) []metadata.NodeID {
 	return without(p.Replicas, p.Removing...)
 }
 
-// pick returns up to n gateways for further replicas of a partition. keep are the gateways
-// that already have one.
+// pick returns up to n gateways for additional replicas of a partition. keep lists the gateways that already
+// have one.
 func (pl *placement) pick(id metadata.PartitionID, keep []metadata.NodeID, n int) []metadata.NodeID {
 	used := map[string]int{}
 	for _, k := range keep {
@@ -114,8 +113,8 @@ func (c candidate) before(b candidate, used map[string]int) bool {
 	return c.beats(b.score)
 }
 
-// chooseLeader returns the replicas with the new preferred leader in front: the one that is
-// preferred by the fewest partitions.
+// chooseLeader returns the replicas with the new preferred leader first. It picks the gateway that is the
+// preferred leader of the fewest partitions.
 func (pl *placement) chooseLeader(replicas []metadata.NodeID) []metadata.NodeID {
 	first := replicas[0]
 	for _, n := range replicas {
@@ -127,8 +126,8 @@ func (pl *placement) chooseLeader(replicas []metadata.NodeID) []metadata.NodeID 
 	return append([]metadata.NodeID{first}, without(replicas, first)...)
 }
 
-// replicaCandidates returns the members that may get replicas: all that are not fenced. It
-// includes evacuated ones only if there are no others.
+// replicaCandidates returns the members that may be assigned replicas, which are those that are not fenced.
+// It includes evacuated members only if there are no others.
 func replicaCandidates(img *metadata.Image) []metadata.Member {
 	stay := byID(img, func(m *metadata.Member) bool { return !m.Fenced && !m.Evacuated })
 	if len(stay) > 0 {
@@ -137,7 +136,7 @@ func replicaCandidates(img *metadata.Image) []metadata.Member {
 	return byID(img, func(m *metadata.Member) bool { return !m.Fenced })
 }
 
-// zones returns the number of different zones of a set of gateways.
+// zones returns the number of distinct zones that a set of gateways spans.
 func (pl *placement) zones(set []metadata.NodeID) int {
 	var seen []string
 	for _, n := range set {

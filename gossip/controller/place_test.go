@@ -21,7 +21,7 @@ func gateways(n int, f func(m *metadata.Member)) []metadata.Member {
 	return out
 }
 
-// distance is exact to nine digits. It uses integers, so that it is the same on every machine.
+// distance is accurate to nine digits. It uses integers so that it gives the same result on every host.
 func TestDistance(t *testing.T) {
 	for _, h := range []uint64{1, 2, 3, 1 << 20, 1<<63 - 1, 1 << 63, 0xdeadbeefcafef00d, math.MaxUint64} {
 		want := 64 - math.Log2(float64(h|1))
@@ -33,7 +33,7 @@ func TestDistance(t *testing.T) {
 		t.Error("the smallest distance is 0, so weights would have no effect on it")
 	}
 	if d := scoreOf(part("mqtt", 7), &metadata.Member{Name: "gw-1"}); d.distance != 2861089900 {
-		t.Errorf("distance %d, want 2861089900: all versions have to place replicas equally", d.distance)
+		t.Errorf("distance %d, want 2861089900: all versions must place replicas identically", d.distance)
 	}
 }
 
@@ -96,7 +96,7 @@ func TestPlaceByZone(t *testing.T) {
 	}
 }
 
-// The numbers of replicas and leaderships differ by one or two between gateways.
+// Replica and leadership counts differ by at most one or two between gateways.
 func TestBalance(t *testing.T) {
 	var names []string
 	for i := range 16 {
@@ -108,8 +108,8 @@ func TestBalance(t *testing.T) {
 	s.wantBalance(16*3, 0.02, 1)
 }
 
-// wantBalance checks that each gateway has share replicas, with a relative tolerance of slack, and that the numbers of
-// partitions that prefer each gateway as their leader differ by at most leads+1.
+// wantBalance checks that each gateway has share replicas, within a relative tolerance of slack, and that the
+// gateways' preferred-leader counts differ by at most leads+1.
 func (s *site) wantBalance(share float64, slack float64, leads int) {
 	s.t.Helper()
 	pl := newPlacement(s.img, byID(s.img, func(*metadata.Member) bool { return true }), 0)

@@ -2,11 +2,11 @@ package controller
 
 import "cistern/gossip/metadata"
 
-// preferred distributes the leaderships evenly. For each partition it first changes the
-// preferred leader, and later moves the leadership to it.
+// preferred balances leaderships. For each partition it first changes the preferred leader, and on a later
+// call moves the leadership there.
 //
-// No records are copied, but devices have to wait for a moment. So only a few
-// leaderships move at once, and only to gateways that have been alive for a while.
+// No records are copied, but devices see a brief delay. Only a few leaderships are therefore moved at a time,
+// and only to gateways that have been alive for a while.
 func (d *decider) preferred() {
 	left := d.policy.LeadersMax
 	leads := newPlacement(d.img, nil, 0).leads
@@ -27,8 +27,8 @@ func (d *decider) preferred() {
 	})
 }
 
-// fewest returns the replica that is the preferred leader of the fewest partitions, among
-// those that may lead. It returns the current preferred leader if no other is better.
+// fewest returns the replica, among those that may take over, that is the preferred leader of the fewest
+// partitions. It returns the current preferred leader if no other is better.
 func (d *decider) fewest(id metadata.PartitionID, p *metadata.PartitionState, leads map[metadata.NodeID]int) metadata.NodeID {
 	best := p.Replicas[0]
 	for _, n := range p.Replicas[1:] {
@@ -39,7 +39,7 @@ func (d *decider) fewest(id metadata.PartitionID, p *metadata.PartitionState, le
 	return best
 }
 
-// mayTakeOver reports whether n may lead a partition, and has been alive long enough to get it.
+// mayTakeOver reports whether n may lead a partition and has been alive long enough to be given it.
 func (d *decider) mayTakeOver(id metadata.PartitionID, p *metadata.PartitionState, n metadata.NodeID) bool {
 	m := d.img.Members[n]
 	return mayLead(d.img, p, n) && d.steady(&m) && d.handicap(id, p, n) == 0

@@ -12,8 +12,8 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// randomChanges makes random changes, most of them almost valid: these find more faults than arbitrary ones. site.apply
-// checks the invariants after each.
+// randomChanges generates random changes. Most are nearly valid, which finds more bugs than arbitrary ones
+// would. site.apply checks the invariants after each change.
 type randomChanges struct {
 	*site
 	*rand.Rand
@@ -32,7 +32,7 @@ func (r *randomChanges) partition() metadata.PartitionID {
 	return part([]string{"s", "t", "u"}[r.IntN(3)], int32(r.IntN(4)))
 }
 
-// version returns the partition epoch in most cases, and sometimes AnyEpoch.
+// version usually returns the partition epoch, and sometimes AnyEpoch.
 func (r *randomChanges) version(p *metadata.PartitionState) int32 {
 	if r.IntN(8) == 0 {
 		return AnyEpoch
@@ -105,8 +105,8 @@ func (r *randomChanges) change() metadata.Change {
 	return metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: r.version(p), Replicas: r.nodes()}}
 }
 
-// TestRandomChanges also applies every change to an image that was encoded and decoded, as on a gateway that started from a
-// snapshot. Both images have to stay equal. At times Decide has to repair the site.
+// TestRandomChanges also applies every change to an image that was encoded and decoded, as on a gateway that
+// started from a snapshot. The two images must stay equal. Every so often, Decide must repair the site.
 func TestRandomChanges(t *testing.T) {
 	refused, applied := 0, 0
 	for seed := range uint64(12) {
@@ -134,11 +134,12 @@ func TestRandomChanges(t *testing.T) {
 		}
 	}
 	if applied < 1000 || refused < 500 {
-		t.Fatalf("%d changes applied and %d refused, want at least 1000 and 500, or this test proves little", applied, refused)
+		t.Fatalf("%d changes applied and %d rejected, want at least 1000 and 500, or this test proves little", applied, refused)
 	}
 }
 
-// recover makes all gateways alive for an hour. Then every partition with an in-sync replica has to get all its replicas.
+// recover makes all gateways alive for an hour, after which every partition with an in-sync replica must be
+// fully replicated.
 func (r *randomChanges) recover() {
 	r.t.Helper()
 	for _, n := range members(r.img) {
@@ -150,7 +151,7 @@ func (r *randomChanges) recover() {
 	r.decide(time.Hour)
 	each(r.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if len(p.ISR) == 0 {
-			return // needs an unclean election, by an operator
+			return // needs an operator to request an unclean election
 		}
 		want := Replicas(r.img.Streams[id.Stream].Config, len(r.img.Members))
 		if p.Leader != p.Replicas[0] || len(p.Replicas) != want || len(p.ISR) != want || len(p.Adding)+len(p.Removing) > 0 {
@@ -164,7 +165,7 @@ func stored(t *testing.T, img *metadata.Image) *metadata.Image {
 	t.Helper()
 	c := deepClone(img)
 	drains := c.Drains
-	c.Drains = nil // msgpack can't decode a struct as a map's key
+	c.Drains = nil // msgpack can't decode a struct as a map key
 	raw, err := msgpack.Marshal(c)
 	if err != nil {
 		t.Fatal(err)

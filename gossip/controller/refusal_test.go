@@ -7,7 +7,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// TestRefusals has a change for each reason for which Apply refuses one.
+// TestRefusals covers each reason for which Apply rejects a change.
 func TestRefusals(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d")
 	s.stream("s", 2, 3, 2)
@@ -50,20 +50,20 @@ func TestRefusals(t *testing.T) {
 		"two changes": {metadata.Change{Form: &metadata.Form{Site: "x"}, DeleteStream: &metadata.DeleteStream{Name: "s"}}, metadata.ErrInvalid},
 		"no site":     {metadata.Change{Form: &metadata.Form{}}, metadata.ErrInvalid},
 
-		"register: no name":       {register(func(r *metadata.Register) { r.Name = "" }), metadata.ErrInvalid},
-		"register: control":       {register(func(r *metadata.Register) { r.Name = "a\nb" }), metadata.ErrInvalid},
-		"register: not UTF-8":     {register(func(r *metadata.Register) { r.Zone = "\xff" }), metadata.ErrInvalid},
-		"register: long":          {register(func(r *metadata.Register) { r.Address = strings.Repeat("x", NameMax+1) }), metadata.ErrInvalid},
-		"register: no store":      {register(func(r *metadata.Register) { r.StoreID = "" }), metadata.ErrInvalid},
-		"register: weight":        {register(func(r *metadata.Register) { r.Weight = -1 }), metadata.ErrInvalid},
-		"register: heavy":         {register(func(r *metadata.Register) { r.Weight = WeightMax + 1 }), metadata.ErrInvalid},
-		"register: sources":       {register(func(r *metadata.Register) { r.Sources = make([]string, SourcesMax+1) }), metadata.ErrInvalid},
-		"register: no source":     {register(func(r *metadata.Register) { r.Sources = []string{""} }), metadata.ErrInvalid},
-		"register: name is taken": {register(func(r *metadata.Register) { r.Name = "a" }), metadata.ErrNotAllowed},
-		"register: old card":      {register(func(r *metadata.Register) { r.Name, r.StoreID, r.StoreIncarnation = "a", "card-a", 0 }), metadata.ErrStaleIncarnation},
+		"register: no name":           {register(func(r *metadata.Register) { r.Name = "" }), metadata.ErrInvalid},
+		"register: control character": {register(func(r *metadata.Register) { r.Name = "a\nb" }), metadata.ErrInvalid},
+		"register: not UTF-8":         {register(func(r *metadata.Register) { r.Zone = "\xff" }), metadata.ErrInvalid},
+		"register: address too long":  {register(func(r *metadata.Register) { r.Address = strings.Repeat("x", NameMax+1) }), metadata.ErrInvalid},
+		"register: no store":          {register(func(r *metadata.Register) { r.StoreID = "" }), metadata.ErrInvalid},
+		"register: negative weight":   {register(func(r *metadata.Register) { r.Weight = -1 }), metadata.ErrInvalid},
+		"register: weight too large":  {register(func(r *metadata.Register) { r.Weight = WeightMax + 1 }), metadata.ErrInvalid},
+		"register: sources":           {register(func(r *metadata.Register) { r.Sources = make([]string, SourcesMax+1) }), metadata.ErrInvalid},
+		"register: no source":         {register(func(r *metadata.Register) { r.Sources = []string{""} }), metadata.ErrInvalid},
+		"register: name is taken":     {register(func(r *metadata.Register) { r.Name = "a" }), metadata.ErrNotAllowed},
+		"register: old disk image":    {register(func(r *metadata.Register) { r.Name, r.StoreID, r.StoreIncarnation = "a", "card-a", 0 }), metadata.ErrStaleIncarnation},
 
 		"fence: unknown gateway":    {metadata.Change{Fence: &metadata.Fence{Node: 9, Incarnation: 1}}, metadata.ErrUnknownMember},
-		"fence: other incarnation":  {metadata.Change{Fence: &metadata.Fence{Node: 1, Incarnation: 2}}, metadata.ErrStaleIncarnation},
+		"fence: wrong incarnation":  {metadata.Change{Fence: &metadata.Fence{Node: 1, Incarnation: 2}}, metadata.ErrStaleIncarnation},
 		"evacuate: unknown gateway": {metadata.Change{Evacuate: &metadata.Evacuate{Node: metadata.NoNode}}, metadata.ErrUnknownMember},
 		"remove: unknown gateway":   {metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 9}}, metadata.ErrUnknownMember},
 		"remove: alive":             {metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 1}}, metadata.ErrNotAllowed},
@@ -75,7 +75,7 @@ func TestRefusals(t *testing.T) {
 		"stream: when full":                 {config(func(c *metadata.StreamConfig) { c.WhenFull = 7 }), metadata.ErrInvalid},
 		"stream: min_insync above replicas": {config(func(c *metadata.StreamConfig) { c.Replicas, c.MinInsync = 0, 4 }), metadata.ErrInvalid},
 		"stream: fewer partitions":          {config(func(c *metadata.StreamConfig) { c.Partitions = 1 }), metadata.ErrNotAllowed},
-		"stream: another lane":              {config(func(c *metadata.StreamConfig) { c.Lane = "bulk" }), metadata.ErrNotAllowed},
+		"stream: different lane":            {config(func(c *metadata.StreamConfig) { c.Lane = "bulk" }), metadata.ErrNotAllowed},
 		"stream: exists":                    {metadata.Change{PutStream: &metadata.PutStream{Config: metadata.DefaultStreamConfig("s")}}, metadata.ErrNotAllowed},
 		"stream: alters an unknown one":     {metadata.Change{PutStream: &metadata.PutStream{Config: metadata.DefaultStreamConfig("x"), Alter: true}}, metadata.ErrUnknownPartition},
 		"stream: deletes an unknown one":    {metadata.Change{DeleteStream: &metadata.DeleteStream{Name: "x"}}, metadata.ErrUnknownPartition},
@@ -90,19 +90,19 @@ func TestRefusals(t *testing.T) {
 		"alter: no incarnation":             {alter(func(a *metadata.AlterPartition) { a.Incarnations = a.Incarnations[1:] }), metadata.ErrInvalid},
 		"alter: no replica":                 {alter(func(a *metadata.AlterPartition) { a.ISR[1] = 4 }), metadata.ErrIneligibleReplica},
 		"alter: fenced":                     {alter(func(a *metadata.AlterPartition) { a.ISR[1] = 3 }), metadata.ErrIneligibleReplica},
-		"alter: other incarnation":          {alter(func(a *metadata.AlterPartition) { a.Incarnations[1]++ }), metadata.ErrStaleIncarnation},
+		"alter: wrong incarnation":          {alter(func(a *metadata.AlterPartition) { a.Incarnations[1]++ }), metadata.ErrStaleIncarnation},
 
-		"elect: unknown":              {metadata.Change{Elect: &metadata.Elect{Partition: part("x", 0)}}, metadata.ErrUnknownPartition},
-		"elect: old version":          {elect(1, p.PartitionEpoch-1, false), metadata.ErrInvalidUpdateVersion},
-		"elect: not in sync":          {elect(3, AnyEpoch, false), metadata.ErrIneligibleReplica},
-		"elect: no replica":           {elect(4, AnyEpoch, false), metadata.ErrIneligibleReplica},
-		"elect: unclean without need": {elect(3, AnyEpoch, true), metadata.ErrNotAllowed},
-		"reassign: unknown":           {metadata.Change{Reassign: &metadata.Reassign{Partition: part("s", 7), Replicas: []metadata.NodeID{1}}}, metadata.ErrUnknownPartition},
-		"reassign: old version":       {reassign(p.PartitionEpoch-1, 1), metadata.ErrInvalidUpdateVersion},
-		"reassign: no replicas":       {reassign(p.PartitionEpoch), metadata.ErrInvalid},
-		"reassign: twice":             {reassign(p.PartitionEpoch, 1, 1), metadata.ErrInvalid},
-		"reassign: too many":          {reassign(p.PartitionEpoch, 1, 2, 3, 4, 5, 6), metadata.ErrInvalid},
-		"reassign: unknown gateway":   {reassign(p.PartitionEpoch, 1, 9), metadata.ErrUnknownMember},
+		"elect: unknown":            {metadata.Change{Elect: &metadata.Elect{Partition: part("x", 0)}}, metadata.ErrUnknownPartition},
+		"elect: old version":        {elect(1, p.PartitionEpoch-1, false), metadata.ErrInvalidUpdateVersion},
+		"elect: not in sync":        {elect(3, AnyEpoch, false), metadata.ErrIneligibleReplica},
+		"elect: no replica":         {elect(4, AnyEpoch, false), metadata.ErrIneligibleReplica},
+		"elect: needlessly unclean": {elect(3, AnyEpoch, true), metadata.ErrNotAllowed},
+		"reassign: unknown":         {metadata.Change{Reassign: &metadata.Reassign{Partition: part("s", 7), Replicas: []metadata.NodeID{1}}}, metadata.ErrUnknownPartition},
+		"reassign: old version":     {reassign(p.PartitionEpoch-1, 1), metadata.ErrInvalidUpdateVersion},
+		"reassign: no replicas":     {reassign(p.PartitionEpoch), metadata.ErrInvalid},
+		"reassign: twice":           {reassign(p.PartitionEpoch, 1, 1), metadata.ErrInvalid},
+		"reassign: too many":        {reassign(p.PartitionEpoch, 1, 2, 3, 4, 5, 6), metadata.ErrInvalid},
+		"reassign: unknown gateway": {reassign(p.PartitionEpoch, 1, 9), metadata.ErrUnknownMember},
 
 		"cursor: unknown":              {drain(part("s", -1), 0, 1), metadata.ErrUnknownPartition},
 		"cursor: old epoch":            {drain(s0, p.LeaderEpoch-1, 1), metadata.ErrFencedLeaderEpoch},

@@ -10,15 +10,15 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Limits of Register.
+// Limits on the fields of a Register change.
 const (
-	NameMax    = 128 // bytes of a name, an address, a zone, a version, a store's ID
+	NameMax    = 128 // length in bytes of a name, address, zone, version or store ID
 	WeightMax  = 1000
-	SourcesMax = 64 // external brokers of one gateway, and of the site
+	SourcesMax = 64 // external brokers per gateway, and per site
 )
 
-// register adds or updates a gateway. Whether it stays in its ISRs depends on its logs:
-// see DESIGN.md, "Incarnations".
+// register adds or updates a gateway. Whether it stays in its ISRs depends on the state of its logs; see
+// "Incarnations" in DESIGN.md.
 func (d *draft) register(r *metadata.Register) metadata.Result {
 	if err := validRegister(r); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
@@ -39,7 +39,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	m.StoreID, m.StoreIncarnation = r.StoreID, r.StoreIncarnation
 	m.Fenced, m.FencedAt, m.HasHandedOver = false, 0, false
 	if newIncarnation || old.Fenced {
-		m.Incarnation++ // requests of the fenced incarnation remain invalid
+		m.Incarnation++ // requests from the fenced incarnation stay invalid
 	}
 	if newIncarnation {
 		m.Unclean = r.Unclean
@@ -62,7 +62,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 		case hasLostRecords:
 			next = leaveISR(next, &old, otherCard)
 		case newIncarnation && p.Leader == m.ID:
-			// The restart may have lost records that were not synced. A follower may still have them.
+			// The restart may have lost unsynced records that a follower still has.
 			next.Leader, newLeaderEpoch = nextLeader(d.img, p), true
 		}
 		d.put(id, next, newLeaderEpoch)
@@ -73,25 +73,25 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	return metadata.Result{Node: m.ID, Incarnation: m.Incarnation}
 }
 
-// mayRegister refuses registrations that would replace another gateway which is alive, or
-// bring back an older state of the logs.
+// mayRegister rejects a registration that would replace another live gateway or bring back an older state of
+// the logs.
 func (d *draft) mayRegister(r *metadata.Register, old *metadata.Member, known bool) metadata.Result {
 	switch {
 	case !known && len(d.img.Members) >= metadata.MembersMax:
-		return refuse(metadata.ErrNotAllowed, "the site has %d gateways, at most %d are allowed; remove one that is gone for good (cistern site remove)",
+		return refuse(metadata.ErrNotAllowed, "the site has %d gateways and at most %d are allowed; remove one that is permanently offline (cistern site remove)",
 			len(d.img.Members), metadata.MembersMax)
 	case known && old.StoreID != r.StoreID && !old.Fenced:
-		return refuse(metadata.ErrNotAllowed, "%q is registered with the store %s and is not known to be dead; "+
-			"if its card was replaced, try again in a few seconds; if another gateway has this name, give one of them another", r.Name, old.StoreID)
+		return refuse(metadata.ErrNotAllowed, "%q is registered with store %s and is not known to be dead; "+
+			"if its disk was replaced, try again in a few seconds; if another gateway has this name, rename one of them", r.Name, old.StoreID)
 	case known && old.StoreID == r.StoreID && r.StoreIncarnation < old.StoreIncarnation:
-		return refuse(metadata.ErrStaleIncarnation, "the store %s was registered with incarnation %d, and now has %d: the card was restored from an older image, or this is an old message; "+
-			"if another gateway runs from a copy of this card, give one of them another name", r.StoreID, old.StoreIncarnation, r.StoreIncarnation)
+		return refuse(metadata.ErrStaleIncarnation, "store %s was registered with incarnation %d but now has %d: the disk was restored from an older image, or this is an old message; "+
+			"if another gateway runs from a copy of this disk, rename one of them", r.StoreID, old.StoreIncarnation, r.StoreIncarnation)
 	}
 	return metadata.Result{}
 }
 
-// nextLeader returns the new leader of a partition whose leader has restarted or is evacuated.
-// It returns the old leader if no better one may lead.
+// nextLeader returns the new leader for a partition whose leader has restarted or is evacuated. It returns
+// the current leader if there is no better candidate.
 func nextLeader(img *metadata.Image, p *metadata.PartitionState) metadata.NodeID {
 	next := successor(img, p, p.Leader)
 	if next == metadata.NoNode || img.Members[next].Evacuated {
@@ -100,8 +100,8 @@ func nextLeader(img *metadata.Image, p *metadata.PartitionState) metadata.NodeID
 	return next
 }
 
-// leaveISR removes m from the ISR, even if it was the last member: m has lost confirmed
-// records. m is the gateway as registered before.
+// leaveISR removes m, which has lost acknowledged records, from the ISR, even if it was the last member. m is
+// the gateway's previous registration.
 func leaveISR(p metadata.PartitionState, m *metadata.Member, otherCard bool) metadata.PartitionState {
 	switch {
 	case p.InISR(m.ID):
@@ -133,10 +133,10 @@ func validRegister(r *metadata.Register) error {
 		}
 	}
 	if r.Weight < 0 || r.Weight > WeightMax {
-		return fmt.Errorf("weight is %d, allowed are 0 (which means 1) to %d", r.Weight, WeightMax)
+		return fmt.Errorf("weight is %d; must be 0 (which means 1) to %d", r.Weight, WeightMax)
 	}
 	if len(r.Sources) > SourcesMax {
-		return fmt.Errorf("%d sources, at most %d are allowed", len(r.Sources), SourcesMax)
+		return fmt.Errorf("%d sources; at most %d are allowed", len(r.Sources), SourcesMax)
 	}
 	for _, l := range r.SetAside {
 		if err := checkText("store ID", l.Store, NameMax, true); err != nil {
@@ -151,18 +151,18 @@ func validRegister(r *metadata.Register) error {
 	return nil
 }
 
-// checkText returns an error unless s is printable UTF-8 of at most limit bytes. field is its name
-// in the error.
+// checkText returns an error unless s is printable UTF-8 of at most limit bytes. field names the value in the
+// error.
 func checkText(field, s string, limit int, required bool) error {
 	switch {
 	case required && s == "":
 		return fmt.Errorf("%s is missing", field)
 	case len(s) > limit:
-		return fmt.Errorf("%s has %d bytes, at most %d are allowed", field, len(s), limit)
+		return fmt.Errorf("%s is %d bytes; at most %d are allowed", field, len(s), limit)
 	case !utf8.ValidString(s):
 		return fmt.Errorf("%s %q is not UTF-8", field, s)
 	case strings.ContainsFunc(s, func(c rune) bool { return !unicode.IsPrint(c) }):
-		return fmt.Errorf("%s %q has characters that can't be printed", field, s)
+		return fmt.Errorf("%s %q contains unprintable characters", field, s)
 	}
 	return nil
 }

@@ -6,21 +6,21 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// replicas proposes reassignments, so that every partition has the configured number of
-// replicas on gateways that are alive. If none is due, it rebalances. New replicas cost flash
-// wear and bandwidth, so only a few are filled at once.
+// replicas proposes reassignments that give every partition its configured number of replicas on live
+// gateways. If none is needed, it rebalances. New replicas cost flash wear and bandwidth, so only a few catch
+// up at a time.
 func (d *decider) replicas() {
 	budget := d.policy.MovesMax - d.filling()
 	candidates := byID(d.img, d.usable)
 	streams := newPlacement(d.img, candidates, d.missing(candidates))
 	tables := streams
 	if up := byID(d.img, d.isUp); len(up) > len(candidates) {
-		tables = newPlacement(d.img, up, 0) // devices still connect to evacuated gateways, which need the users
+		tables = newPlacement(d.img, up, 0) // devices still connect to evacuated gateways, which need the user table
 	}
 	repaired := 0
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if p.Leader == metadata.NoNode {
-			return // new replicas could not fetch its records
+			return // new replicas would have nobody to fetch from
 		}
 		pl := streams
 		if metadata.IsTable(id.Stream) {
@@ -37,8 +37,9 @@ func (d *decider) replicas() {
 	}
 }
 
-// rescue replaces replicas that are dead or on a failing disk, in partitions that have too few others to reach min_insync. These
-// acknowledge nothing, so they wait neither for ReplaceAfter nor for the moves of other partitions. It reports whether it has proposed a change.
+// rescue replaces replicas that are dead or on a failing disk in partitions that can't reach min_insync
+// without them. Such partitions acknowledge nothing, so they wait neither for ReplaceAfter nor for other
+// partitions' moves. It reports whether it proposed a change.
 func (d *decider) rescue() (proposed bool) {
 	var short []metadata.PartitionID
 	budget := d.policy.MovesMax
@@ -75,14 +76,14 @@ func (d *decider) rescue() (proposed bool) {
 	return proposed
 }
 
-// filling returns the number of replicas that are being filled.
+// filling returns the number of new replicas that are catching up.
 func (d *decider) filling() (n int) {
 	each(d.img, func(_ metadata.PartitionID, p *metadata.PartitionState) { n += d.fillingOf(p) })
 	return n
 }
 
-// fillingOf returns the number of replicas of p that are being filled. It does not count those that make no progress: on fenced
-// gateways, or without a leader.
+// fillingOf returns the number of new replicas of p that are catching up. It excludes those that can't make
+// progress because their gateway is fenced or the partition has no leader.
 func (d *decider) fillingOf(p *metadata.PartitionState) (n int) {
 	for _, a := range without(p.Adding, p.ISR...) {
 		if !d.img.Members[a].Fenced && p.Leader != metadata.NoNode {
@@ -92,9 +93,9 @@ func (d *decider) fillingOf(p *metadata.PartitionState) (n int) {
 	return n
 }
 
-// wantedReplicas returns the replicas that a partition should have. It replaces gateways that are
-// gone, and adds or removes replicas to reach the configured number. At most budget of
-// them are new.
+// wantedReplicas returns the replicas that a partition should have. It replaces gateways that have been dead
+// for ReplaceAfter, and adds or removes replicas to reach the configured number. At most budget of the
+// returned replicas are new.
 func (d *decider) wantedReplicas(pl *placement, id metadata.PartitionID, p *metadata.PartitionState, now []metadata.NodeID, budget int) []metadata.NodeID {
 	c := d.img.Streams[id.Stream].Config
 	next := slices.Clone(now)
@@ -115,8 +116,8 @@ func (d *decider) wantedReplicas(pl *placement, id metadata.PartitionID, p *meta
 	return next
 }
 
-// wantedCount returns the number of replicas that a partition should have. have are the current
-// ones, and candidates the gateways that could get more.
+// wantedCount returns the number of replicas that a partition should have. have lists the current replicas,
+// and candidates the gateways that could take a new one.
 func (d *decider) wantedCount(c metadata.StreamConfig, have []metadata.NodeID, candidates []metadata.Member) int {
 	there := len(have)
 	for i := range candidates {
@@ -127,8 +128,8 @@ func (d *decider) wantedCount(c metadata.StreamConfig, have []metadata.NodeID, c
 	return max(1, min(Replicas(c, len(d.img.Members)), there))
 }
 
-// missing returns the number of replicas that have to be placed. The gateways' shares
-// depend on it.
+// missing returns the number of replicas that still have to be placed, which affects each gateway's fair
+// share.
 func (d *decider) missing(candidates []metadata.Member) (n int) {
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		have := finalReplicas(p)
@@ -142,8 +143,8 @@ func (d *decider) missing(candidates []metadata.Member) (n int) {
 	return n
 }
 
-// leastNeeded returns the replica to remove: one that is not in sync, or else the last one that
-// is not the leader.
+// leastNeeded returns the replica to remove: one that is not in sync, or else the last one that is not the
+// leader.
 func leastNeeded(p *metadata.PartitionState, of []metadata.NodeID) metadata.NodeID {
 	out := of[len(of)-1]
 	for _, n := range of {

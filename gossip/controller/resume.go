@@ -6,8 +6,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// resume makes a replica the leader of a partition that has none. Decide proposes it only if no confirmed
-// record is lost by it. resume does not check that again.
+// resume makes a replica the leader of a leaderless partition. Decide proposes this only if no acknowledged
+// record would be lost, and resume does not check that again.
 func (d *draft) resume(r *metadata.Resume) metadata.Result {
 	p := d.img.Partition(r.Partition)
 	switch {
@@ -34,7 +34,8 @@ func (d *draft) resume(r *metadata.Resume) metadata.Result {
 	return d.withPartition(r.Partition, metadata.Result{})
 }
 
-// resumes proposes a leader for partitions that have none, if no confirmed record is lost by it.
+// resumes proposes a leader for each leaderless partition that can get one without losing acknowledged
+// records.
 func (d *decider) resumes() {
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if c, ok := ElectEligible(d.img, id); ok {
@@ -49,9 +50,9 @@ func (d *decider) resumes() {
 	})
 }
 
-// resumer returns the last in-sync replica of a partition without a leader, if its gateway had another disk meanwhile and now has
-// its complete logs back. Otherwise it returns NoNode: logs that were orphaned, as after a swap of disks, never lead again, and
-// an operator has to elect another replica.
+// resumer returns the last in-sync replica of a leaderless partition if its gateway temporarily ran with a
+// different disk and now has its complete logs back. Otherwise it returns NoNode. Logs that were orphaned,
+// for example by swapping disks, never lead again, so an operator has to elect another replica.
 func (d *decider) resumer(p *metadata.PartitionState) metadata.NodeID {
 	if p.Leader != metadata.NoNode || len(p.ISR) > 0 {
 		return metadata.NoNode

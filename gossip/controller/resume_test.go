@@ -11,48 +11,48 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// records has the numbers of records of s/0.
+// records is a set of record numbers in s/0.
 type records map[int]bool
 
-// card is the card of a gateway, with a log of s/0. At a start, a gateway sets the log aside unless it is the
+// card is a gateway's disk, holding a log of s/0. At startup, a gateway orphans the log unless it is the
 // log's owner.
 type card struct {
 	id           string
 	logID        int
 	starts       uint64
-	owner        string // the gateway that wrote the log, or "" if the log has to be set aside
+	owner        string // the gateway that wrote the log, or "" if the log must be orphaned
 	log          records
-	asideLogs    []metadata.Logs // logs that were set aside
-	asideRecords records         // the records of these logs
+	asideLogs    []metadata.Logs // logs that were orphaned
+	asideRecords records         // the records in those logs
 }
 
 func (c *card) store() string { return fmt.Sprintf("%s-%d", c.id, c.logID) }
 
-// has reports whether the card has these logs, in use or set aside.
+// has reports whether the disk holds these logs, either in use or orphaned.
 func (c *card) has(l metadata.Logs) bool {
 	return c.store() == l.Store || slices.ContainsFunc(c.asideLogs, func(o metadata.Logs) bool { return o.Store == l.Store })
 }
 
-// copied returns a copy of the card.
+// copied returns a copy of the disk.
 func (c *card) copied() *card {
 	o := *c
 	o.log, o.asideRecords, o.asideLogs = maps.Clone(c.log), maps.Clone(c.asideRecords), slices.Clone(c.asideLogs)
 	return &o
 }
 
-// cardSite is a site whose operators swap, copy, replace and restore cards.
+// cardSite is a site whose operators swap, copy, replace and restore disks.
 type cardSite struct {
 	*site
 	*rand.Rand
 	names     []string
-	cards     map[string]*card // in gateways
+	cards     map[string]*card // installed disks, by gateway name
 	spare     []*card          // not in any gateway
 	on        map[string]bool  // running gateways
 	confirmed int
-	orphaned  records // that were set aside at an operator's election
+	orphaned  records // records that were in orphaned logs when an operator elected a leader
 	resumed   int
-	elected   int // by an operator
-	cardCount int // number of cards so far
+	elected   int // number of elections by an operator
+	cardCount int // number of disks created so far
 }
 
 func newCardSite(t *testing.T, seed uint64) *cardSite {
@@ -91,7 +91,7 @@ func (s *cardSite) stop(name string) {
 	s.on[name] = false
 }
 
-// confirm adds a record to all in-sync replicas, if there are enough.
+// confirm acknowledges a record by adding it to all in-sync replicas, if there are enough of them.
 func (s *cardSite) confirm() {
 	p := s.img.Partition(s0)
 	if p.Leader == metadata.NoNode || len(p.ISR) < 2 {
@@ -103,7 +103,7 @@ func (s *cardSite) confirm() {
 	}
 }
 
-// follow copies the leader's log to each follower. A follower with other records sets its log aside first.
+// follow copies the leader's log to each follower. A follower with diverging records orphans its log first.
 func (s *cardSite) follow() {
 	for _, name := range s.names {
 		p := s.img.Partition(s0)
@@ -126,7 +126,7 @@ func (s *cardSite) follow() {
 	s.catchUp()
 }
 
-// settle applies the changes of Decide until none is due. since is the time for which the gateways have been on or off.
+// settle applies Decide's changes until none is due. since is how long the gateways have been up or down.
 func (s *cardSite) settle(since time.Duration) {
 	var off []metadata.NodeID
 	for _, n := range members(s.img) {
@@ -150,7 +150,8 @@ func (s *cardSite) settle(since time.Duration) {
 	s.t.Fatal("changes are still due")
 }
 
-// followAdvice elects a leader if the status would recommend it, because the complete logs are set aside.
+// followAdvice elects a leader if the status would recommend it, which it does when the complete logs are
+// orphaned.
 func (s *cardSite) followAdvice() {
 	p := s.img.Partition(s0)
 	if p.Leader != metadata.NoNode || !s.img.IsSetAside(s.img.CompleteLogs(p)) {
@@ -168,7 +169,8 @@ func (s *cardSite) followAdvice() {
 	s.checkRecords(p.Replicas[i])
 }
 
-// checkRecords checks that each confirmed record is in the leader's log, or was set aside before an operator's election.
+// checkRecords checks that every acknowledged record is in the leader's log, or was orphaned before an
+// operator's election.
 func (s *cardSite) checkRecords(leader metadata.NodeID) {
 	all := maps.Clone(s.cards[s.img.NameOf(leader)].log)
 	maps.Copy(all, s.orphaned)
@@ -179,7 +181,8 @@ func (s *cardSite) checkRecords(leader metadata.NodeID) {
 	}
 }
 
-// change swaps, replaces, restores or copies a card, or makes a gateway leave its site. Only gateways that are off change.
+// change swaps, replaces, restores or copies a disk, or makes a gateway leave its site. It only affects
+// gateways that are down.
 func (s *cardSite) change() {
 	a, b := s.names[s.IntN(4)], s.names[s.IntN(4)]
 	if s.on[a] || s.on[b] {
@@ -188,15 +191,15 @@ func (s *cardSite) change() {
 	switch s.IntN(12) {
 	case 0:
 		s.cards[a], s.cards[b] = s.cards[b], s.cards[a]
-	case 1: // a new card
+	case 1: // a new disk
 		s.spare = append(s.spare, s.cards[a])
 		s.cards[a] = s.newCard()
-	case 2: // an old one
+	case 2: // a previously used disk
 		if len(s.spare) > 0 {
 			i := s.IntN(len(s.spare))
 			s.cards[a], s.spare[i] = s.spare[i], s.cards[a]
 		}
-	case 3: // a copy of another card
+	case 3: // a copy of another disk
 		if a != b {
 			s.spare = append(s.spare, s.cards[a])
 			s.cards[a] = s.cards[b].copied()
@@ -206,8 +209,9 @@ func (s *cardSite) change() {
 	}
 }
 
-// TestResume: a partition without an in-sync replica resumes by itself only if each confirmed record is in the new leader's log.
-// The election that the status recommends loses none either. Otherwise it waits, and then a spare card has the missing logs.
+// A partition without an in-sync replica resumes automatically only if every acknowledged record is in the
+// new leader's log. The election that the status recommends loses no records either. In all other cases the
+// partition waits, and a spare disk holds the missing logs.
 func TestResume(t *testing.T) {
 	resumed, elected, leaderless := 0, 0, 0
 	for seed := range uint64(200) {
@@ -238,7 +242,7 @@ func TestResume(t *testing.T) {
 		if p := s.img.Partition(s0); p.Leader == metadata.NoNode {
 			leaderless++
 			if !slices.ContainsFunc(s.spare, func(c *card) bool { return c.has(s.img.CompleteLogs(p)) }) {
-				t.Fatalf("seed %d: %+v has no leader, and no spare card has its logs", seed, p)
+				t.Fatalf("seed %d: %+v has no leader, and no spare disk has its logs", seed, p)
 			}
 		}
 	}
@@ -247,22 +251,22 @@ func TestResume(t *testing.T) {
 	}
 }
 
-// TestResumeAfterNewCard: the last in-sync gateway gets a new card. The partition waits for the old card. An earlier copy of it
-// is not enough, nor is the card in another gateway.
+// The last in-sync gateway gets a new disk, and the partition waits for the old one. An earlier copy of the
+// old disk is not enough, nor is the old disk in a different gateway.
 func TestResumeAfterNewCard(t *testing.T) {
 	for name, c := range map[string]struct {
 		do    func(s *cardSite, last, copied *card)
 		leads bool
 		off   string // a gateway that is not started again
 	}{
-		"the old card is lost":                                    {do: func(*cardSite, *card, *card) {}},
-		"the old card is in a again":                              {do: func(s *cardSite, last, _ *card) { s.cards["a"] = last }, leads: true},
-		"the old card is in b":                                    {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }},
-		"the old card is in b, a is off":                          {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }, off: "a"},
-		"an earlier copy is in a":                                 {do: func(s *cardSite, _, copied *card) { s.cards["a"] = copied }},
-		"an earlier copy is in b":                                 {do: func(s *cardSite, _, copied *card) { s.cards["b"] = copied }},
-		"the old card is in a again, b has set its log aside":     {do: func(s *cardSite, last, _ *card) { s.cards["a"], s.cards["b"].owner = last, "" }, leads: true},
-		"the old card is lost, b and c have set their logs aside": {do: func(s *cardSite, last, _ *card) { s.cards["b"].owner, s.cards["c"].owner = "", "" }},
+		"the old disk is lost":                                   {do: func(*cardSite, *card, *card) {}},
+		"the old disk is in a again":                             {do: func(s *cardSite, last, _ *card) { s.cards["a"] = last }, leads: true},
+		"the old disk is in b":                                   {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }},
+		"the old disk is in b, a is down":                        {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }, off: "a"},
+		"an earlier copy is in a":                                {do: func(s *cardSite, _, copied *card) { s.cards["a"] = copied }},
+		"an earlier copy is in b":                                {do: func(s *cardSite, _, copied *card) { s.cards["b"] = copied }},
+		"the old disk is in a again, b has orphaned its log":     {do: func(s *cardSite, last, _ *card) { s.cards["a"], s.cards["b"].owner = last, "" }, leads: true},
+		"the old disk is lost, b and c have orphaned their logs": {do: func(s *cardSite, last, _ *card) { s.cards["b"].owner, s.cards["c"].owner = "", "" }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newCardSite(t, 1)
@@ -296,8 +300,8 @@ func TestResumeAfterNewCard(t *testing.T) {
 	}
 }
 
-// TestElectionAfterRename: the last in-sync gateway gets another name. It registers as a new gateway, with its logs set aside. The
-// partition waits for an operator's election.
+// The last in-sync gateway is renamed, so it registers as a new gateway with its logs orphaned. The partition
+// waits for an operator to elect a leader.
 func TestElectionAfterRename(t *testing.T) {
 	s := newCardSite(t, 1)
 	s.alterStream("s", func(c *metadata.StreamConfig) { c.MinInsync = 1 }) // so that no replica is eligible

@@ -10,8 +10,8 @@ import (
 
 var s0 = part("s", 0)
 
-// newSiteOfThree returns a site of the gateways a, b and c with the node IDs 1, 2 and 3. All have a replica of s/0, and
-// 1 leads it.
+// newSiteOfThree returns a three-node site of gateways a, b and c, with node IDs 1, 2 and 3. All have a
+// replica of s/0, and 1 leads it.
 func newSiteOfThree(t *testing.T) *site {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 1, 3, 2)
@@ -24,8 +24,8 @@ func newSiteOfThree(t *testing.T) *site {
 
 func (s *site) epoch() int32 { return s.img.Partition(s0).LeaderEpoch }
 
-// The last in-sync replica is lost. The partition has no leader until an operator orders an unclean election, which is
-// counted.
+// The last in-sync replica is lost. The partition has no leader until an operator requests an unclean
+// election, which is counted.
 func TestLastReplicaLost(t *testing.T) {
 	s := newSiteOfThree(t)
 	s.fence(1)
@@ -36,7 +36,7 @@ func TestLastReplicaLost(t *testing.T) {
 	if p.Leader != metadata.NoNode || !slices.Equal(p.ISR, []metadata.NodeID{3}) || p.LeaderEpoch != e+1 {
 		t.Fatalf("got %+v, want no leader, ISR 3, and leader epoch %d", p, e+1)
 	}
-	s.registerAgain("a") // lacks records that only c has confirmed
+	s.registerAgain("a") // lacks records that only c acknowledged
 	if s.img.Partition(s0).Leader != metadata.NoNode {
 		t.Fatal("a leads, although it lacks records")
 	}
@@ -66,11 +66,12 @@ func TestLastReplicaReturns(t *testing.T) {
 	}
 }
 
-// The last in-sync replica returns without some confirmed records (KIP-966). It leads only after an unclean election.
+// The last in-sync replica returns without some acknowledged records (KIP-966). It leads only after an
+// unclean election.
 func TestLastReplicaReturnsWithoutRecords(t *testing.T) {
 	for name, lost := range map[string]func(r *metadata.Register){
-		"unclean":      func(r *metadata.Register) { r.Unclean = true },
-		"another card": func(r *metadata.Register) { r.StoreID = "card-new" },
+		"unclean":  func(r *metadata.Register) { r.Unclean = true },
+		"new disk": func(r *metadata.Register) { r.StoreID = "card-new" },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSiteOfThree(t)
@@ -88,7 +89,7 @@ func TestLastReplicaReturnsWithoutRecords(t *testing.T) {
 			if s.img.Partition(s0).Leader != metadata.NoNode {
 				t.Fatal("b leads, want no leader")
 			}
-			// After an unclean stop, a still has the most records. A new card has none.
+			// After an unclean shutdown, a still has the most records. A new disk has none.
 			want := metadata.NodeID(1)
 			if p.LastLost {
 				want = 2
@@ -101,8 +102,8 @@ func TestLastReplicaReturnsWithoutRecords(t *testing.T) {
 	}
 }
 
-// The leader a requests to add b to the ISR. Before the request arrives, b gets a new card and registers again. The request
-// has to be refused (KIP-903).
+// The leader a asks to add b to the ISR. Before the request arrives, b gets a new disk and registers again.
+// The request must be rejected (KIP-903).
 func TestAlterPartitionOfEarlierIncarnation(t *testing.T) {
 	s := newSiteOfThree(t)
 	s.fence(2)
@@ -117,7 +118,7 @@ func TestAlterPartitionOfEarlierIncarnation(t *testing.T) {
 	}
 	s.refused(old, metadata.ErrStaleIncarnation)
 	if p := s.img.Partition(s0); p.InISR(2) {
-		t.Fatalf("a replica on an empty card is in sync: %+v", p)
+		t.Fatalf("a replica on an empty disk is in sync: %+v", p)
 	}
 }
 
@@ -133,7 +134,7 @@ func TestLeaderRestartsUnfenced(t *testing.T) {
 		t.Fatalf("got %+v, want leader 2 in epoch %d, and 3 in-sync replicas", p, e+1)
 	}
 	version := p.PartitionEpoch
-	s.start("c") // the restart of a follower changes no partition
+	s.start("c") // restarting a follower changes no partition
 	if p := s.img.Partition(s0); p.PartitionEpoch != version {
 		t.Fatalf("got %+v, want partition epoch %d", p, version)
 	}
@@ -152,7 +153,7 @@ func TestLeaderRestartsUnfenced(t *testing.T) {
 	}
 }
 
-// Changes for an earlier incarnation are refused.
+// Changes for an earlier incarnation are rejected.
 func TestChangesOfEarlierIncarnation(t *testing.T) {
 	s := newSiteOfThree(t)
 	first := s.registration("a")
@@ -164,16 +165,16 @@ func TestChangesOfEarlierIncarnation(t *testing.T) {
 
 	s.refused(fence, metadata.ErrStaleIncarnation)
 	if r := s.refused(alter, metadata.ErrFencedLeaderEpoch); r.Partition == nil || r.Partition.LeaderEpoch != now.LeaderEpoch {
-		t.Fatalf("got %+v, want the present state with the refusal", r)
+		t.Fatalf("got %+v, want the current state along with the rejection", r)
 	}
 	s.refused(metadata.Change{Register: first}, metadata.ErrStaleIncarnation)
 	if !equalState(now, s.img.Partition(s0)) || s.img.Members[1].Fenced {
-		t.Fatal("a refused change had an effect")
+		t.Fatal("a rejected change had an effect")
 	}
 }
 
-// Gateway a is dead and alive again repeatedly. It loses its leaderships once, and gets them back only after it was alive for
-// RebalanceAfter.
+// Gateway a flaps between dead and alive. It loses its leaderships once, and gets them back only after it has
+// been alive for RebalanceAfter.
 func TestFlappingGateway(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 12, 3, 2)
@@ -186,7 +187,7 @@ func TestFlappingGateway(t *testing.T) {
 	s.catchUp()
 	after := leaders()
 	if slices.Contains(after, 1) {
-		t.Fatal("a leads again at once")
+		t.Fatal("a leads again immediately")
 	}
 	for range 30 {
 		for _, c := range Decide(time.UnixMilli(0), s.img, s.alive(time.Second, 1), DefaultPolicy()) {
@@ -209,10 +210,10 @@ func TestFlappingGateway(t *testing.T) {
 func TestQuickChanges(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d", "e")
 	s.stream("s", 20, 3, 2)
-	s.fence(1) // cut off
+	s.fence(1) // disconnected
 	s.fence(2) // killed
 	s.do(metadata.Change{Evacuate: &metadata.Evacuate{Node: 4, On: true}})
-	// Some partitions may have no other replica than that of d.
+	// For some partitions, d may hold the only remaining replica.
 	s.refused(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 4}}, metadata.ErrNotAllowed)
 	s.registerAgain("a")
 	s.start("b")
@@ -229,7 +230,7 @@ func TestQuickChanges(t *testing.T) {
 	}
 }
 
-// A gateway is fenced, fenced again, and registers again. The new leader keeps leading.
+// A gateway is fenced twice and then registers again. The new leader keeps leading.
 func TestLeaderAfterRepeatedFence(t *testing.T) {
 	s := newSiteOfThree(t)
 	s.fence(1)

@@ -8,17 +8,17 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Replicas are placed by weighted rendezvous hashing. Each gateway has a score for each
-// partition, and the best scores win. A gateway that joins gets its share, and no other
-// replica moves. If a gateway leaves, only its own replicas move.
+// Replicas are placed by weighted rendezvous hashing. Each gateway has a score for each partition, and the
+// best scores win. When a gateway joins, it takes over its fair share and no other replica moves. When a
+// gateway leaves, only its own replicas move.
 //
-// The score is -ln(u)/weight, where u is a hash as a fraction; the smallest is the best.
-// All gateways must get the same result, but floating-point logarithms differ in the last
-// bit between architectures. So the logarithm is computed with integers.
+// The score is -ln(u)/weight, where u is a hash scaled to a fraction, and the smallest score is best. All
+// gateways must compute the same result, but floating-point logarithms differ in the last bit between
+// architectures, so the logarithm is computed with integers.
 
 // score is the score of a gateway for a partition.
 type score struct {
-	distance uint64 // -log2(u), 32 bits after the point
+	distance uint64 // -log2(u), with 32 fractional bits
 	weight   uint64
 	id       metadata.NodeID
 }
@@ -33,8 +33,8 @@ func scoreOf(id metadata.PartitionID, m *metadata.Member) score {
 	return score{distance: distance(mix(h.Sum64())), weight: weight(m), id: m.ID}
 }
 
-// beats reports whether a is the better score. It compares distance/weight without a
-// division: distance has at most 39 bits and weight 10, so the products fit.
+// beats reports whether s is a better score than b. It compares distance/weight by cross-multiplying:
+// distance has at most 39 bits and weight at most 10, so the products can't overflow.
 func (s score) beats(b score) bool {
 	x, y := s.distance*b.weight, b.distance*s.weight
 	return x < y || x == y && s.id < b.id

@@ -12,16 +12,16 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// site is the metadata of a site under test. apply checks the invariants after each change, and that the former image is
-// unchanged.
+// site is the metadata of a site under test. After each change, apply checks the invariants and that the
+// previous image is unmodified.
 type site struct {
 	t      *testing.T
 	img    *metadata.Image
 	starts map[string]uint64 // by gateway name
-	slow   []metadata.NodeID // gateways whose cards stall
+	slow   []metadata.NodeID // gateways whose disks stall
 }
 
-// newSite returns a site with these gateways. Their node IDs begin with 1. "b@z" is gateway b in zone z.
+// newSite returns a site with the named gateways, whose node IDs start at 1. "b@z" is gateway b in zone z.
 func newSite(t *testing.T, names ...string) *site {
 	s := &site{t: t, img: metadata.NewImage(), starts: map[string]uint64{}}
 	for _, n := range names {
@@ -35,7 +35,7 @@ func (s *site) apply(c metadata.Change) metadata.Result {
 	before, frozen := s.img, deepClone(s.img)
 	after, r := Apply(before, before.Index+1, c)
 	if !reflect.DeepEqual(before, frozen) {
-		s.t.Fatalf("%+v changed the former image", c)
+		s.t.Fatalf("%+v modified the previous image", c)
 	}
 	if err := errors.Join(ValidateImage(after), ValidateStep(before, after)); err != nil {
 		s.t.Fatalf("after %s: %v", describe(c), err)
@@ -46,14 +46,14 @@ func (s *site) apply(c metadata.Change) metadata.Result {
 	if r.Error != "" {
 		frozen.Index++
 		if !reflect.DeepEqual(after, frozen) {
-			s.t.Fatalf("%s was refused (%v), but changed the image", describe(c), r.Err())
+			s.t.Fatalf("%s was rejected (%v), but changed the image", describe(c), r.Err())
 		}
 	}
 	s.img = after
 	return r
 }
 
-// do applies a change that has to succeed.
+// do applies a change that must succeed.
 func (s *site) do(c metadata.Change) metadata.Result {
 	s.t.Helper()
 	r := s.apply(c)
@@ -63,7 +63,7 @@ func (s *site) do(c metadata.Change) metadata.Result {
 	return r
 }
 
-// refused applies a change that has to fail with want.
+// refused applies a change that must fail with want.
 func (s *site) refused(c metadata.Change, want error) metadata.Result {
 	s.t.Helper()
 	r := s.apply(c)
@@ -91,7 +91,7 @@ func (s *site) start(name string) metadata.Result {
 	return s.do(metadata.Change{Register: s.registration(name)})
 }
 
-// registerAgain registers a running gateway again. A gateway does that if it was fenced.
+// registerAgain registers a running gateway again, as a gateway does after being fenced.
 func (s *site) registerAgain(name string) metadata.Result {
 	s.t.Helper()
 	r := s.registration(name)
@@ -112,7 +112,7 @@ func (s *site) stream(name string, partitions int32, replicas, minInsync int) {
 	s.do(metadata.Change{PutStream: &metadata.PutStream{Config: c}})
 }
 
-// alter returns the request of the leader for an ISR.
+// alter returns the leader's request to set the given ISR.
 func (s *site) alter(id metadata.PartitionID, isr ...metadata.NodeID) metadata.Change {
 	p := s.img.Partition(id)
 	a := &metadata.AlterPartition{Partition: id, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch, ISR: isr}
@@ -132,7 +132,7 @@ func (s *site) setReplicas(id metadata.PartitionID, replicas ...metadata.NodeID)
 	}
 }
 
-// catchUp adds replicas to the ISRs: all but those on fenced gateways.
+// catchUp adds all replicas to their ISRs, except those on fenced gateways.
 func (s *site) catchUp() {
 	s.t.Helper()
 	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
@@ -143,7 +143,7 @@ func (s *site) catchUp() {
 	})
 }
 
-// want compares a partition, written as "leader/epoch replicas isr".
+// want checks a partition against a description of the form "leader/epoch replicas isr".
 func (s *site) want(id metadata.PartitionID, want string) *metadata.PartitionState {
 	s.t.Helper()
 	p := s.img.Partition(id)
@@ -153,10 +153,10 @@ func (s *site) want(id metadata.PartitionID, want string) *metadata.PartitionSta
 	return p
 }
 
-// members returns the IDs of all gateways in order, so that a seed has the same result each time.
+// members returns the sorted IDs of all gateways, so that a seed gives the same result every time.
 func members(img *metadata.Image) []metadata.NodeID { return slices.Sorted(maps.Keys(img.Members)) }
 
-// alive returns the liveness of all gateways. since is the time for which they have been alive or dead.
+// alive returns the liveness of all gateways. since is how long they have been alive or dead.
 func (s *site) alive(since time.Duration, dead ...metadata.NodeID) []Liveness {
 	var out []Liveness
 	for _, n := range members(s.img) {
@@ -169,8 +169,8 @@ func (s *site) alive(since time.Duration, dead ...metadata.NodeID) []Liveness {
 	return out
 }
 
-// decide applies the changes of Decide until none is due, and returns them. Followers catch up meanwhile. since is the
-// time for which the gateways have been alive or dead.
+// decide applies Decide's changes until none is due, and returns them. Followers catch up in between. since
+// is how long the gateways have been alive or dead.
 func (s *site) decide(since time.Duration, dead ...metadata.NodeID) (done []metadata.Change) {
 	s.t.Helper()
 	for range 2000 {
@@ -181,7 +181,7 @@ func (s *site) decide(since time.Duration, dead ...metadata.NodeID) (done []meta
 		}
 		for i, c := range due {
 			if r := s.apply(c); i == 0 && r.Error != "" {
-				s.t.Fatalf("a change of Decide was refused: %s: %v", describe(c), r.Err())
+				s.t.Fatalf("a change from Decide was rejected: %s: %v", describe(c), r.Err())
 			}
 		}
 		done = append(done, due...)

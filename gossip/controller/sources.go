@@ -7,8 +7,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// sources assigns each external broker to one gateway. As long as that gateway is
-// available and its disk works, the assignment stays: a change would only interrupt reading.
+// sources assigns each external broker to one gateway. The assignment is kept as long as that gateway is
+// available and its disk works, since a change would only interrupt reading.
 func (d *decider) sources() {
 	named := map[string]bool{}
 	for s := range d.img.Sources {
@@ -34,7 +34,7 @@ func (d *decider) source(name string) {
 	}
 	candidates := byID(d.img, func(m *metadata.Member) bool { return d.usable(m) && slices.Contains(m.Sources, name) })
 	if working := slices.DeleteFunc(slices.Clone(candidates), d.hasFailingDisk); len(working) > 0 || isAvailable {
-		candidates = working // a failing disk is better than no reader, but not than another failing one
+		candidates = working // a failing disk beats having no reader, but is no better than another failing disk
 	}
 	switch next := Place(candidates, metadata.PartitionID{Stream: name}, 1); {
 	case len(next) > 0 && (assigned || len(d.img.Sources) < SourcesMax):

@@ -8,11 +8,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// PartitionsMax limits the partitions of all streams of a site. It is half of the limit
-// of a gateway's store, which may also have a parked stream for each partition.
+// PartitionsMax limits the total number of partitions in a site. It is half the limit of a gateway's store,
+// which may also hold a parked log for each partition.
 const PartitionsMax = 2048
 
-// Replicas returns the number of replicas that each partition of a stream should have on a site with this number of gateways.
+// Replicas returns the number of replicas that each partition of a stream should have on a site with the
+// given number of gateways.
 func Replicas(c metadata.StreamConfig, gateways int) int {
 	wanted := c.Replicas
 	switch {
@@ -24,8 +25,9 @@ func Replicas(c metadata.StreamConfig, gateways int) int {
 	return max(1, min(wanted, gateways))
 }
 
-// initialReplicas returns the most replicas that a new partition gets. Without a configured number it is the same on all sites,
-// so that raft logs of earlier versions replay to the same placement. Decide adds the others.
+// initialReplicas returns the maximum number of replicas that a new partition starts with. Unless configured,
+// it does not depend on the size of the site, so that raft logs from earlier versions replay to the same
+// placement. Decide adds the rest.
 func initialReplicas(c metadata.StreamConfig) int {
 	if c.Replicas == 0 && !metadata.IsTable(c.Name) {
 		return metadata.DefaultReplicas(0)
@@ -33,11 +35,11 @@ func initialReplicas(c metadata.StreamConfig) int {
 	return Replicas(c, metadata.MembersMax)
 }
 
-// MinInsync returns the number of gateways that must have a record on flash before it is
-// confirmed. replicas is the number of placed replicas, PartitionState.Settled.
+// MinInsync returns the number of gateways that must have a record on disk before it is acknowledged.
+// replicas is the number of established replicas, as returned by PartitionState.Settled.
 //
-// The result does not depend on which gateways are alive: a failure must not weaken the
-// guarantee. More replicas than configured, during a reassignment, do not raise it.
+// The result does not depend on which gateways are alive, because a failure must not weaken the guarantee.
+// Nor is it raised by the extra replicas that exist during a reassignment.
 func MinInsync(c metadata.StreamConfig, replicas int) int {
 	if c.MinInsync > 0 {
 		return c.MinInsync
@@ -63,21 +65,21 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	case old == nil && p.Alter:
 		return refuse(metadata.ErrUnknownPartition, "there is no stream %q to alter", c.Name)
 	case old == nil && len(d.img.Streams) >= metadata.StreamsMax:
-		return refuse(metadata.ErrNotAllowed, "the site has %d streams, which is the maximum", len(d.img.Streams))
+		return refuse(metadata.ErrNotAllowed, "the site already has %d streams, which is the maximum", len(d.img.Streams))
 	case old == nil:
 		old = &metadata.StreamState{ID: d.img.Index}
 	case old.Config == c:
 		return metadata.Result{}
 	case !p.Alter:
-		return refuse(metadata.ErrNotAllowed, "stream %q exists with another configuration; alter it instead", c.Name)
+		return refuse(metadata.ErrNotAllowed, "stream %q exists with a different configuration; alter it instead", c.Name)
 	case int(c.Partitions) < len(old.Partitions):
 		return refuse(metadata.ErrNotAllowed, "stream %q has %d partitions; their number can't be reduced to %d", c.Name, len(old.Partitions), c.Partitions)
 	case c.Lane != old.Config.Lane:
-		return refuse(metadata.ErrNotAllowed, "stream %q belongs to lane %q and can't move to %q; create a stream with another name in the new lane", c.Name, old.Config.Lane, c.Lane)
+		return refuse(metadata.ErrNotAllowed, "stream %q belongs to lane %q and can't move to %q; create a stream with a different name in the new lane", c.Name, old.Config.Lane, c.Lane)
 	}
 	added := int(c.Partitions) - len(old.Partitions)
 	if total := countPartitions(d.img) + added; total > PartitionsMax {
-		return refuse(metadata.ErrNotAllowed, "stream %q: the site would have %d partitions, at most %d are allowed", c.Name, total, PartitionsMax)
+		return refuse(metadata.ErrNotAllowed, "stream %q: the site would have %d partitions; at most %d are allowed", c.Name, total, PartitionsMax)
 	}
 	candidates := replicaCandidates(d.img)
 	if len(candidates) == 0 && added > 0 {
@@ -86,7 +88,7 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	s := &metadata.StreamState{ID: old.ID, Config: c, Partitions: make([]metadata.PartitionState, len(old.Partitions), c.Partitions)}
 	copy(s.Partitions, old.Partitions)
 	for i := range s.Partitions {
-		s.Partitions[i].ELR = nextELR(c, &old.Partitions[i], &old.Partitions[i]) // the new settings may let the leader acknowledge again
+		s.Partitions[i].ELR = nextELR(c, &old.Partitions[i], &old.Partitions[i]) // the new configuration may let the leader acknowledge again
 	}
 	n := max(1, min(initialReplicas(c), len(candidates)))
 	pl := newPlacement(d.img, candidates, added*n)
@@ -95,7 +97,8 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 		r := pl.chooseLeader(pl.pick(id, nil, n))
 		state := metadata.PartitionState{Replicas: r, ISR: r, Leader: r[0]}
 		if p.UseFenced && n < initialReplicas(c) {
-			// Otherwise a gateway that is down for a moment would lower min_insync. An empty log lacks no record, so it is eligible.
+			// Without this, a gateway that is briefly down would lower min_insync. The partition is empty, so
+			// the fenced replicas lack no records and are eligible.
 			fenced := newPlacement(d.img, byID(d.img, func(m *metadata.Member) bool { return m.Fenced }), 0)
 			state.Replicas = slices.Concat(r, fenced.pick(id, r, initialReplicas(c)-n))
 			state.ELR = nextELR(c, &metadata.PartitionState{ISR: state.Replicas}, &state)
@@ -113,20 +116,20 @@ func validStream(c metadata.StreamConfig) error {
 	isOfSite := strings.HasPrefix(c.Name, metadata.TablePrefix) || metadata.IsAdopted(c.Name) || c.Name == metadata.AuditStream
 	switch {
 	case metadata.IsReserved(c.Name) && !isOfSite:
-		return fmt.Errorf("stream %q: names that begin with %s are the gateway's own", c.Name, metadata.ReservedPrefix)
+		return fmt.Errorf("stream %q: names that begin with %s are reserved for internal streams", c.Name, metadata.ReservedPrefix)
 	case c.Acks < metadata.AcksAll || c.Acks > metadata.AcksLeader:
-		return fmt.Errorf("stream %q: acks is %d, allowed are -1 (all), 0 and 1", c.Name, c.Acks)
+		return fmt.Errorf("stream %q: acks is %d; must be -1 (all), 0 or 1", c.Name, c.Acks)
 	case c.WhenFull > metadata.DropOldest:
-		return fmt.Errorf("stream %q: when_full is %d, allowed are 0 (refuse) and 1 (drop_oldest)", c.Name, c.WhenFull)
+		return fmt.Errorf("stream %q: when_full is %d; must be 0 (reject) or 1 (drop_oldest)", c.Name, c.WhenFull)
 	case c.Partitioner > metadata.PartitionByGateway:
-		return fmt.Errorf("stream %q: partitioner is %d, allowed are 0 (key) and 1 (gateway)", c.Name, c.Partitioner)
+		return fmt.Errorf("stream %q: partitioner is %d; must be 0 (key) or 1 (gateway)", c.Name, c.Partitioner)
 	case c.MinInsync > initialReplicas(c):
-		return fmt.Errorf("stream %q: min_insync is %d, but only %d replicas are certain; set replicas as well", c.Name, c.MinInsync, initialReplicas(c))
+		return fmt.Errorf("stream %q: min_insync is %d, but only %d replicas are guaranteed; set replicas as well", c.Name, c.MinInsync, initialReplicas(c))
 	}
 	return nil
 }
 
-// replicasMax returns the largest number of replicas of a partition.
+// replicasMax returns the maximum number of replicas for a partition of the stream.
 func replicasMax(stream string) int {
 	if metadata.IsTable(stream) {
 		return metadata.MembersMax
@@ -151,7 +154,7 @@ func (d *draft) deleteStream(x *metadata.DeleteStream) metadata.Result {
 		if id.Stream != x.Name {
 			continue
 		}
-		if drain.Backlog > 0 { // gateways would remove their copies
+		if drain.Backlog > 0 { // gateways would delete their copies
 			return refuse(metadata.ErrNotAllowed, "stream %q has orphaned records that are not drained", x.Name)
 		}
 		delete(d.drains(), id)

@@ -70,7 +70,7 @@ func TestCursorOfFormerLeader(t *testing.T) {
 	e := s.epoch()
 	s.do(put(e, "one"))
 	s.fence(1)
-	s.refused(put(e, "from the former leader"), metadata.ErrFencedLeaderEpoch)
+	s.refused(put(e, "from the previous leader"), metadata.ErrFencedLeaderEpoch)
 	s.do(put(e+1, "two"))
 	if d := s.img.Drains[s0]; string(d.Cursor) != "two" || d.LeaderEpoch != e+1 {
 		t.Fatalf("got %+v, want cursor \"two\" of epoch %d", d, e+1)
@@ -100,20 +100,20 @@ func TestReassign(t *testing.T) {
 	s.fence(2)
 	s.fence(3)
 	s.do(s.alter(s0, 4, 1))
-	s.want(s0, "4/1 [1 2 3 4] [1 4]") // 1 alone would be fewer than min_insync
+	s.want(s0, "4/1 [1 2 3 4] [1 4]") // 1 on its own would be below min_insync
 	s.registerAgain("b")
 	s.registerAgain("c")
 	s.catchUp()
 	s.want(s0, "1/2 [1 2 3] [1 2 3]")
 
-	// A reassignment is reversed at once.
+	// A reassignment is reverted immediately.
 	s.do(to(1, 2, 4))
 	s.do(to(1, 2, 3))
 	if p := s.want(s0, "1/2 [1 2 3] [1 2 3]"); len(p.Adding)+len(p.Removing) != 0 {
 		t.Fatalf("got %+v, want no reassignment in progress", p)
 	}
 
-	// Fewer replicas: no waiting.
+	// Reducing the number of replicas needs no waiting.
 	s.do(to(1, 2))
 	s.want(s0, "1/2 [1 2] [1 2]")
 }
@@ -124,7 +124,7 @@ func TestReassignWaitsForMinInsync(t *testing.T) {
 	s.do(s.alter(s0, 1, 3))
 	s.do(metadata.Change{Reassign: &metadata.Reassign{Partition: s0, PartitionEpoch: AnyEpoch, Replicas: []metadata.NodeID{1, 2}}})
 	if p := s.want(s0, "1/0 [1 2 3] [1 3]"); !slices.Equal(p.Removing, []metadata.NodeID{3}) {
-		t.Fatalf("got %+v, want that 3 is being removed, and not removed yet", p)
+		t.Fatalf("got %+v, want 3 marked for removal but not removed yet", p)
 	}
 	s.do(s.alter(s0, 1, 2, 3))
 	s.want(s0, "1/0 [1 2] [1 2]")

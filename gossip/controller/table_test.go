@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A table has a replica on every gateway, also on new ones and on dead ones.
+// A table has a replica on every gateway, including new and dead ones.
 func TestTableReplicas(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d", "e", "f")
 	name := metadata.TablePrefix + "users"
@@ -30,7 +30,8 @@ func TestTableReplicas(t *testing.T) {
 	}
 }
 
-// Devices still connect to an evacuated gateway. So it gets a replica of a new table, but none of other streams.
+// Devices still connect to an evacuated gateway, so it gets a replica of a new table, but not of other
+// streams.
 func TestTableOfEvacuatedGateway(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.do(metadata.Change{Evacuate: &metadata.Evacuate{Node: 2, On: true}})
@@ -39,7 +40,7 @@ func TestTableOfEvacuatedGateway(t *testing.T) {
 	s.stream("s", 1, 3, 0)
 	s.decide(time.Hour)
 	if p := s.img.Partition(part(name, 0)); len(p.ISR) != 3 || p.Leader == 2 {
-		t.Errorf("got %+v, want a table with 3 replicas in sync, and another leader than 2", p)
+		t.Errorf("got %+v, want a table with 3 replicas in sync, and a leader other than 2", p)
 	}
 	if p := s.img.Partition(s0); len(p.Replicas) != 2 {
 		t.Errorf("got %+v, want 2 replicas", p)

@@ -5,11 +5,13 @@ import (
 	"reflect"
 )
 
-// Change is a change of the site's metadata, an entry of the raft log. Exactly one
-// of its pointers is set. It is encoded as msgpack, so fields are added and never
-// renamed.
+// Change is a change to the site's metadata, and an entry in the raft log. Exactly one of its pointers is
+// set.
+//
+// Changes are encoded as msgpack, so fields may be added but their encoded names must never change. A field
+// without a name in its msgpack tag is encoded under its Go name.
 type Change struct {
-	At int64 `msgpack:"at,omitempty"` // Unix ms at the proposer; used for ages, never for order
+	At int64 `msgpack:"at,omitempty"` // Unix ms on the proposer; used for ages, never for ordering
 
 	Form            *Form            `msgpack:"form,omitempty"`
 	Register        *Register        `msgpack:"reg,omitempty"`
@@ -34,7 +36,7 @@ type Change struct {
 	DismissLosses   *DismissLosses   `msgpack:"dismiss,omitempty"`
 }
 
-// Kinds returns the number of kinds that are set. A valid change has one.
+// Kinds returns how many of the pointers are set. A valid change has exactly one.
 func (c *Change) Kinds() (n int) {
 	v := reflect.ValueOf(c).Elem()
 	for i := range v.NumField() {
@@ -48,27 +50,27 @@ func (c *Change) Kinds() (n int) {
 // Form gives a new site its random ID. Only the first one has an effect.
 type Form struct{ Site string }
 
-// BeginEra begins an era of the quorum, and raises the epochs of all partitions by EpochGap and Spread.
+// BeginEra starts a new cluster generation and advances the epochs of all partitions by EpochGap plus Spread.
 //
-// An era begins when a whole site starts. Its gateways may have been restored from older images of
-// their cards. They no longer know the latest epochs, and must not use them again for other records.
+// A generation begins whenever a whole site starts up. Its gateways may have been restored from older disk
+// images, in which case they no longer know the latest epochs and must not reuse them for different records.
 //
-// Salt and Spread are random, since copies of a site may begin the same era. Salt distinguishes their records at the
-// centre. Spread distinguishes their epochs, by which replicas compare their logs.
+// Salt and Spread are random, because clones of a site may begin the same generation. Salt distinguishes
+// their records upstream. Spread distinguishes their epochs, which replicas use to compare logs.
 type BeginEra struct {
 	Era    uint64
 	Salt   uint64 `msgpack:",omitempty"`
-	Spread uint16 `msgpack:",omitempty"` // below EpochSpread
+	Spread uint16 `msgpack:",omitempty"` // less than EpochSpread
 }
 
 // EpochSpread limits BeginEra.Spread.
 const EpochSpread = 1 << 14
 
-// EpochGap is added to epochs if later ones may have been in use that no remaining gateway knows.
+// EpochGap is added to epochs when higher ones may have been used that no remaining gateway knows about.
 const EpochGap = 1 << 16
 
-// Register adds a gateway to the site, or updates it and ends its fencing. A gateway
-// proposes it at each start, and when it sees that it is fenced.
+// Register adds a gateway to the site, or updates and unfences it. A gateway proposes it on every start, and
+// whenever it finds that it has been fenced.
 type Register struct {
 	Name, Address, Zone, Version string
 	Weight                       int32
@@ -76,15 +78,15 @@ type Register struct {
 	Kafka                        string `msgpack:",omitempty"` // see Member
 	StoreID                      string
 	StoreIncarnation             uint64
-	// Unclean means that the flash has lost confirmed records. The gateway leaves
-	// every ISR, like one with a new StoreID.
+	// Unclean means that the disk has lost acknowledged records. The gateway leaves every ISR, as it would
+	// with a new StoreID.
 	Unclean bool
-	// Restored means that the disk was restored from an older image. The gateway leaves every ELR. It may stay in
-	// an ISR, whose other members are compared with it.
+	// Restored means that the disk was restored from an older image. The gateway leaves every ELR. It may
+	// stay in an ISR, where its log is compared with those of the other members.
 	Restored bool `msgpack:",omitempty"`
-	// SetAside are complete former logs that the gateway keeps on its card apart from its current ones, with
-	// the incarnations in which they were set aside. The gateway drains them itself. Only the last AsideMax
-	// are stored.
+	// SetAside lists complete previous logs that the gateway has orphaned and keeps on its disk next to its
+	// current ones, each with the incarnation in which it was orphaned. The gateway drains them itself. Only
+	// the last AsideMax are stored.
 	SetAside     []Logs `msgpack:",omitempty"`
 	Unreplicated int64  `msgpack:",omitempty"` // see Member
 }
@@ -92,22 +94,23 @@ type Register struct {
 // AsideMax limits Register.SetAside.
 const AsideMax = 8
 
-// Fence removes a dead gateway from every ISR and leadership. It is refused if the
-// gateway has restarted meanwhile, and so has another Incarnation.
+// Fence removes a dead gateway from every ISR and leadership. It is rejected if the gateway has since
+// restarted and so has a different Incarnation.
 type Fence struct {
 	Node        NodeID
 	Incarnation uint64
-	// HasHandedOver is set by a gateway that fences itself at a clean stop, if it has no parked records.
+	// HasHandedOver is set by a gateway that fences itself during a clean shutdown and has no parked records.
 	HasHandedOver bool `msgpack:",omitempty"`
 }
 
-// Evacuate moves the leaderships of a gateway to others. With On false, the gateway may lead again.
+// Evacuate moves a gateway's leaderships to other gateways. If On is false, it allows the gateway to lead
+// again.
 type Evacuate struct {
 	Node NodeID
 	On   bool
 }
 
-// RemoveMember removes a gateway from the site and gives its replicas to others.
+// RemoveMember removes a gateway from the site and reassigns its replicas.
 type RemoveMember struct{ Node NodeID }
 
 // PutStream creates a stream or, with Alter, changes an existing one. The number of
@@ -115,94 +118,93 @@ type RemoveMember struct{ Node NodeID }
 type PutStream struct {
 	Config StreamConfig
 	Alter  bool
-	// UseFenced places replicas of new partitions on fenced gateways, if there are too few others. Gateways always set it; changes
-	// in the raft logs of earlier versions lack it, and have to replay as they did then.
+	// UseFenced places replicas of new partitions on fenced gateways if there are too few others. Gateways
+	// always set it. It exists because changes in raft logs from earlier versions lack it, and must replay as
+	// they did then.
 	UseFenced bool `msgpack:",omitempty"`
 }
 
-// Adopt makes the orphaned logs of a gateway a stream of the site, so that they are replicated, and drained even if that
-// gateway fails. The stream takes no new records. The gateway leads all partitions, and is their only in-sync replica at first.
-// Repeating the change has no effect.
+// Adopt turns a gateway's orphaned logs into a stream of the site, so that they are replicated and get
+// drained even if that gateway fails. The stream accepts no new records. Initially the gateway leads all
+// partitions and is their only in-sync replica. The change is idempotent.
 type Adopt struct {
 	Node        NodeID
 	Incarnation uint64
-	Config      StreamConfig // Name is an AdoptedName
+	Config      StreamConfig // its Name must come from AdoptedName
 	LeaderEpoch int32        // higher than the epochs in the logs
 	Cursors     [][]byte     // by partition; see Drain
 	Backlogs    []int64      // by partition; see Drain
 }
 
-// DeleteStream removes a stream with its records.
+// DeleteStream removes a stream and its records.
 type DeleteStream struct{ Name string }
 
-// AlterPartition changes the ISR of a partition, on request of its leader. It is
-// refused if the leader epoch or the partition epoch has changed meanwhile (KIP-497),
-// or if a member of the ISR has restarted (KIP-903).
+// AlterPartition changes the ISR of a partition at its leader's request. It is rejected if the leader epoch
+// or the partition epoch has since changed (KIP-497), or if a member of the ISR has restarted (KIP-903).
 type AlterPartition struct {
 	Partition      PartitionID
 	Leader         NodeID
 	LeaderEpoch    int32
 	PartitionEpoch int32
 	ISR            []NodeID
-	Incarnations   []uint64 // of the members of ISR, in order
-	// Incomplete are replicas that lack acknowledged records. They leave the ISR without becoming eligible.
+	Incarnations   []uint64 // one for each member of ISR, in the same order
+	// Incomplete lists replicas that lack acknowledged records. They leave the ISR without becoming eligible.
 	Incomplete []NodeID `msgpack:",omitempty"`
 }
 
-// Elect elects the leader of a partition. Without Unclean, Node has to be in the ISR.
-// If Node is NoNode, the controller chooses one. It does not know the logs, so an unclean
-// election should name the node: see controller.MostComplete.
+// Elect elects the leader of a partition. Unless Unclean is set, Node must be in the ISR. If Node is NoNode,
+// the controller chooses one. The controller knows nothing about the logs, so an unclean election should name
+// the node; see controller.MostComplete.
 type Elect struct {
 	Partition      PartitionID
 	Node           NodeID
-	PartitionEpoch int32 // the one that the proposer saw; -1: any
+	PartitionEpoch int32 // as seen by the proposer; -1 matches any
 	Unclean        bool
 }
 
-// Resume elects a leader for a partition that has none, if no confirmed record gets lost: Node is an
-// eligible leader replica, or the log of the last in-sync replica is back. Earlier versions also proposed it when that log was orphaned.
+// Resume elects a leader for a leaderless partition without losing acknowledged records: either Node is an
+// eligible leader replica, or the log of the last in-sync replica is back. Earlier versions also proposed it
+// when that log was orphaned.
 type Resume struct {
 	Partition      PartitionID
 	PartitionEpoch int32
 	Node           NodeID
-	// Incarnation is set if Node is an eligible leader replica. The change is refused if Node has registered
-	// again, since it may have reported a loss then.
+	// Incarnation is set if Node is an eligible leader replica. The change is rejected if Node has since
+	// registered again, because it may have reported a loss in doing so.
 	Incarnation uint64 `msgpack:",omitempty"`
 }
 
-// Reassign sets the replicas of a partition. Replicas that leave remain in the ISR
-// until the new ones have caught up.
+// Reassign sets the replicas of a partition. Departing replicas stay in the ISR until the new ones have
+// caught up.
 type Reassign struct {
 	Partition      PartitionID
 	PartitionEpoch int32
 	Replicas       []NodeID
 }
 
-// PutDrain stores how far a partition was drained. It is refused unless LeaderEpoch
-// and Epoch are current. So if two gateways drain a partition at the same time, only
-// one of them can store its cursor.
+// PutDrain stores how far a partition has been drained. It is rejected unless LeaderEpoch and Epoch are
+// current, so if two gateways drain a partition at the same time, only one of them can store its cursor.
 type PutDrain struct {
 	Partition   PartitionID
 	LeaderEpoch int32
-	Epoch       int32 // the Drain.Epoch of the proposer
+	Epoch       int32 // the Drain.Epoch known to the proposer
 	Cursor      []byte
-	// Seq numbers the cursors that a drainer proposes in the same epochs. A cursor
-	// that arrives after a later one is refused. 0: the cursor has no number.
+	// Seq numbers the cursors that a drainer proposes within the same epochs. A cursor that arrives after a
+	// newer one is rejected. 0 means that the cursor is unnumbered.
 	Seq     int64
 	Backlog int64 `msgpack:",omitempty"` // see Drain
 }
 
-// DrainsMax limits the cursors of one PutDrains. The proposer also has to respect
-// the maximum size of a change.
+// DrainsMax is the maximum number of cursors in one PutDrains. The proposer must also respect the maximum
+// size of a change.
 const DrainsMax = 256
 
-// PutDrains stores the cursors of many partitions in one change. Each cursor is
-// accepted or refused separately, and Result.Detail has the number of refused ones.
-// Use it only for cursors that may be lost.
+// PutDrains stores the cursors of several partitions in one change. Each cursor is accepted or rejected
+// individually, and Result.Detail gives the number rejected. Use it only for cursors that are safe to lose.
 type PutDrains struct{ Drains []PutDrain }
 
-// AssignDrain assigns the drainer of a partition, which has to be an in-sync replica.
-// NoNode stands for the leader. Epoch is the Drain.Epoch that the proposer saw.
+// AssignDrain assigns the drainer of a partition, which must be an in-sync replica. NoNode stands for the
+// leader. Epoch is the Drain.Epoch that the proposer saw.
 type AssignDrain struct {
 	Partition PartitionID
 	Node      NodeID
@@ -214,7 +216,7 @@ type AssignDrain struct {
 type PutClock struct {
 	Boot   string // the kernel's random boot ID
 	Node   NodeID // the gateway that booted
-	BootAt int64  // time of the boot, Unix ms
+	BootAt int64  // boot time in Unix ms
 }
 
 // PutUnreplicated updates Member.Unreplicated.
@@ -224,27 +226,29 @@ type PutUnreplicated struct {
 	Records     int64
 }
 
-// DismissLosses removes the listed entries from Image.Losses. One that has changed since the operator saw it stays.
+// DismissLosses removes the listed entries from Image.Losses. An entry that has changed since the operator
+// saw it is kept.
 type DismissLosses struct{ Losses []Loss }
 
-// AssignSource assigns the gateway that reads an external broker.
+// AssignSource assigns the gateway that reads from an external broker.
 type AssignSource struct {
 	Source string
 	Node   NodeID
 }
 
-// Result is the controller's answer to a Change.
+// Result is the controller's response to a Change.
 type Result struct {
 	Index       uint64          `msgpack:"i"`
 	Error       string          `msgpack:"e,omitempty"` // see Err
 	Detail      string          `msgpack:"d,omitempty"`
-	Node        NodeID          `msgpack:"n,omitempty"`   // Register
-	Incarnation uint64          `msgpack:"inc,omitempty"` // Register
-	Partition   *PartitionState `msgpack:"p,omitempty"`   // AlterPartition, Elect, Reassign, Resume: the current state
-	MinInsync   int             `msgpack:"min,omitempty"` // of Partition
+	Node        NodeID          `msgpack:"n,omitempty"`   // set for Register
+	Incarnation uint64          `msgpack:"inc,omitempty"` // set for Register
+	Partition   *PartitionState `msgpack:"p,omitempty"`   // the current state; set for AlterPartition, Elect, Reassign and Resume
+	MinInsync   int             `msgpack:"min,omitempty"` // min_insync of Partition
 }
 
-// Reasons for refusing a Change, named like Kafka's error codes if there is one.
+// Reasons for rejecting a Change, named after Kafka's error codes where one exists. The messages are part of
+// the wire format, because Result.Err matches on them.
 var (
 	ErrUnknownPartition     = errors.New("unknown stream or partition")
 	ErrUnknownMember        = errors.New("unknown gateway")
@@ -259,8 +263,9 @@ var (
 var changeErrors = []error{ErrUnknownPartition, ErrUnknownMember, ErrFencedLeaderEpoch, ErrInvalidUpdateVersion,
 	ErrStaleIncarnation, ErrIneligibleReplica, ErrNotAllowed, ErrInvalid}
 
-// Err returns the reason of a refusal, for use with errors.Is. It returns nil if the
-// change was made.
+// Err returns the reason for a rejection, or nil if the change was applied. Use errors.Is to compare it with
+// [ErrUnknownPartition], [ErrUnknownMember], [ErrFencedLeaderEpoch], [ErrInvalidUpdateVersion],
+// [ErrStaleIncarnation], [ErrIneligibleReplica], [ErrNotAllowed] or [ErrInvalid].
 func (r *Result) Err() error {
 	if r.Error == "" {
 		return nil
@@ -273,7 +278,7 @@ func (r *Result) Err() error {
 	return &refusal{errors.New(r.Error), r.Detail}
 }
 
-// Refusal returns the Result of a change that was refused because of err.
+// Refusal returns the Result for a change that was rejected because of err.
 func Refusal(err error, detail string) Result { return Result{Error: err.Error(), Detail: detail} }
 
 type refusal struct {

@@ -24,7 +24,7 @@ func TestMurmur2(t *testing.T) {
 
 func TestPartitionFor(t *testing.T) {
 	if got := PartitionFor([]byte("foobar"), 10); got != int32(-790332482&0x7fffffff)%10 {
-		t.Errorf("foobar goes to partition %d of 10, want the one of Kafka's client", got)
+		t.Errorf("foobar goes to partition %d of 10, want the same as Kafka's client", got)
 	}
 	for _, n := range []int32{0, 1} {
 		if got := PartitionFor([]byte("x"), n); got != 0 {
@@ -50,7 +50,7 @@ func TestSafest(t *testing.T) {
 		}
 	}
 	if got := (StreamConfig{Name: "s", Replicas: 2}).Safest(StreamConfig{Name: "t", Replicas: 3}); got.Name != "s" || got.Replicas != 2 {
-		t.Errorf("got %+v, want the name and the replicas of the first one", got)
+		t.Errorf("got %+v, want the first config's name and replicas", got)
 	}
 }
 
@@ -60,20 +60,20 @@ func TestValidate(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		change func(*StreamConfig)
-		want   string // part of the error
+		want   string // substring of the error
 	}{
 		"no name":             {func(c *StreamConfig) { c.Name = "" }, "needs 1 to"},
 		"name with a slash":   {func(c *StreamConfig) { c.Name = "a/b" }, "'/' is not allowed"},
 		"name of dots":        {func(c *StreamConfig) { c.Name = ".." }, "taken"},
 		"long name":           {func(c *StreamConfig) { c.Name = strings.Repeat("x", StreamNameMax+1) }, "needs 1 to"},
 		"no partitions":       {func(c *StreamConfig) { c.Partitions = 0 }, "partitions is 0"},
-		"too many partitions": {func(c *StreamConfig) { c.Partitions = PartitionsMax + 1 }, "allowed are 1 to 1024"},
+		"too many partitions": {func(c *StreamConfig) { c.Partitions = PartitionsMax + 1 }, "must be 1 to 1024"},
 		"unknown lane":        {func(c *StreamConfig) { c.Lane = "fast" }, "alarm, normal, bulk"},
 		"unknown codec":       {func(c *StreamConfig) { c.Codec = 9 }, "codec 9"},
 		"negative window":     {func(c *StreamConfig) { c.CommitWindow = -2 }, "commit_window"},
 		"long window":         {func(c *StreamConfig) { c.CommitWindow = time.Hour }, "commit_window"},
 		"long latency limit":  {func(c *StreamConfig) { c.CommitLatencyMax = time.Hour }, "commit_latency_max"},
-		"no commit bytes":     {func(c *StreamConfig) { c.CommitBytes = 0 }, "a commit has up to 0 bytes"},
+		"no commit bytes":     {func(c *StreamConfig) { c.CommitBytes = 0 }, "the commit size is 0 bytes"},
 		"negative retention":  {func(c *StreamConfig) { c.RetentionTime = -1 }, "retention"},
 		"negative bytes":      {func(c *StreamConfig) { c.RetentionBytes = -1 }, "retention_bytes"},
 	} {
@@ -85,7 +85,7 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-// TestReservedNames: the name of a reserved stream has room for the longest name of another stream.
+// A reserved name has space to embed the longest ordinary stream name.
 func TestReservedNames(t *testing.T) {
 	long := strings.Repeat("x", StreamNameMax)
 	for name, want := range map[string]bool{
@@ -96,7 +96,7 @@ func TestReservedNames(t *testing.T) {
 		}
 	}
 	if err := ValidateStreamName(ReservedPrefix + long + long); err == nil {
-		t.Error("a reserved name that is too long is accepted")
+		t.Error("a reserved name that is too long was accepted")
 	}
 }
 

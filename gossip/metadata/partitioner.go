@@ -2,9 +2,8 @@ package metadata
 
 import "hash/fnv"
 
-// PartitionFor returns the partition of a key among n: murmur2(key) mod n. This is
-// the default partitioner of Kafka's Java client, so a key gets the same partition as
-// from a Kafka producer.
+// PartitionFor maps a key to one of n partitions: murmur2(key) mod n. This is the default partitioner of
+// Kafka's Java client, so a key lands in the same partition as it would from a Kafka producer.
 //
 // Source: org.apache.kafka.common.utils.Utils.murmur2, BuiltInPartitioner.
 func PartitionFor(key []byte, n int32) int32 {
@@ -14,13 +13,12 @@ func PartitionFor(key []byte, n int32) int32 {
 	return int32(murmur2(key)&0x7fffffff) % n
 }
 
-// PartitionsAt returns the partitions for records that gateway n receives. The key
-// selects one of them. nil stands for all partitions of the stream.
+// PartitionsAt returns the candidate partitions for records that gateway n receives. The record's key selects
+// one of them. nil stands for all partitions of the stream.
 //
-// With PartitionByGateway, these are the partitions whose preferred leader is n, even
-// while another gateway leads them. So an election does not change the partition of a
-// key, and the order of its records is kept. If no partition prefers n, nil
-// is returned.
+// With PartitionByGateway, the candidates are the partitions whose preferred leader is n, even while another
+// gateway leads them. An election therefore does not move a key to a different partition, and its records
+// stay in order. If n is not the preferred leader of any partition, the result is nil.
 func (s *StreamState) PartitionsAt(n NodeID) (own []int32) {
 	if s.Config.Partitioner != PartitionByGateway {
 		return nil
@@ -33,16 +31,18 @@ func (s *StreamState) PartitionsAt(n NodeID) (own []int32) {
 	return own
 }
 
-// groupStep is coprime to the usual numbers of partitions.
+// groupStep is coprime to common partition counts.
 const groupStep = 1387
 
-// FirstTarget returns the number that partition 0 of a site's stream has at the centre, where many sites may
-// share a topic. The other partitions follow. The topic's partition is this number mod its number of partitions.
+// FirstTarget returns the upstream partition number for partition 0 of a site's stream, given that many sites
+// may share one topic. The stream's other partitions follow consecutively. The actual partition is this
+// number modulo the topic's partition count.
 //
-// So the sites are spread over the topic. Sites with names that differ only in a number, like plant-07 and
-// plant-08, get numbers in turn. If the topic has as many partitions as the stream, each partition keeps its own number.
+// This spreads the sites across the topic. Sites whose names differ only in a number, like plant-07 and
+// plant-08, get consecutive ranges. If the topic has as many partitions as the stream, each partition keeps
+// its own number.
 func FirstTarget(site string, partitions int32) int64 {
-	letters, before, last := fnv.New32a(), uint32(0), uint32(0) // before: all groups of digits before the last
+	letters, before, last := fnv.New32a(), uint32(0), uint32(0) // before covers all digit groups except the last
 	inGroup := false
 	for _, c := range []byte(site) {
 		isDigit := '0' <= c && c <= '9'

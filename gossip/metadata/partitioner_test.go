@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestFirstTargetByNumber: sites whose names differ only in a number use all partitions of a topic before they share one. If
-// the last number differs, they get partitions in turn.
+// Sites whose names differ only in a number use all partitions of a topic before sharing any. If it is the
+// last number that differs, they get consecutive partitions.
 func TestFirstTargetByNumber(t *testing.T) {
 	for _, name := range []string{"site-%d", "plant-%02d", "%d", "hall 7, line %d", "2026-%d-east", "press%dmill3", "b%d-f2-r11", strings.Repeat("9", 40) + "x%d"} {
 		for _, perSite := range []int32{1, 3, 6} {
@@ -42,7 +42,7 @@ func isCoprime(a, b int32) bool {
 	return a == 1
 }
 
-// TestFirstTargetByName: sites with other names are distributed over a topic at random.
+// Sites with unrelated names are distributed randomly over a topic.
 func TestFirstTargetByName(t *testing.T) {
 	names := strings.Fields(`aachen augsburg berlin bern bonn bremen chemnitz dresden erfurt essen frankfurt freiburg genf graz halle hamburg hannover
 		jena kassel kiel leipzig linz luzern mainz mannheim nantes oslo paris porto prag riga rom sofia trier ulm utrecht vaduz warschau wien zug`)
@@ -60,7 +60,7 @@ func TestFirstTargetByName(t *testing.T) {
 	}
 }
 
-// TestFirstTargetOfEqualTopic: if the topic has as many partitions as the stream, the partition numbers are equal.
+// If the topic has as many partitions as the stream, the partition numbers are preserved.
 func TestFirstTargetOfEqualTopic(t *testing.T) {
 	for _, name := range []string{"", "default", "plant-7", strings.Repeat("x", 1<<10)} {
 		for _, count := range []int32{1, 3, 8, PartitionsMax} {

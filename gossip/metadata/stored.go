@@ -2,14 +2,14 @@ package metadata
 
 import "github.com/vmihailenco/msgpack/v5"
 
-// storedStream is a StreamConfig as it is encoded, on flash and between gateways. The format has CodecZstd for gzip, the
-// default, and marks zstd with IsZstd.
+// storedStream is the encoded form of a StreamConfig, both on disk and between gateways. In this format the
+// value CodecZstd means gzip, the default codec, and real zstd is marked with a separate flag.
 type storedStream struct {
 	streamFields `msgpack:",inline"`
-	IsZstd       bool `msgpack:",omitempty"` // otherwise CodecZstd stands for gzip
+	IsZstd       bool `msgpack:",omitempty"` // if false, CodecZstd means gzip
 }
 
-// streamFields is a StreamConfig without its methods.
+// streamFields is StreamConfig without its methods.
 type streamFields StreamConfig
 
 // EncodeMsgpack implements msgpack.CustomEncoder.

@@ -7,7 +7,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// Each codec survives its encoding. The default, gzip, is stored as CodecZstd.
+// Every codec survives a round trip. The default, gzip, is stored as CodecZstd.
 func TestStoredCodec(t *testing.T) {
 	for codec := range CodecZstd + 1 {
 		want, got := DefaultStreamConfig("a"), StreamConfig{}

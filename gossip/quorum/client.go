@@ -12,7 +12,8 @@ import (
 	"cistern/gossip/transport/rpc"
 )
 
-// client sends requests to other gateways. Each gateway has one connection, which carries many requests at once.
+// client sends requests to other gateways. It keeps one connection per gateway and multiplexes requests over
+// it.
 type client struct {
 	port Port
 	book *addressBook
@@ -27,7 +28,7 @@ type peerConn struct {
 	addr string
 }
 
-// errNoConnection means that the request was certainly not sent.
+// errNoConnection means that the request was definitely not sent.
 var errNoConnection = errors.New("no connection")
 
 func newClient(p Port, book *addressBook) *client {
@@ -50,7 +51,7 @@ func (c *client) propose(ctx context.Context, leader string, change []byte) (met
 	return metadata.Result{}, fmt.Errorf("%w: raft leader %s: %s", ErrUnknownOutcome, leader, a.Detail)
 }
 
-// call sends a request and waits for the answer.
+// call sends a request to the named gateway and waits for the response.
 func (c *client) call(ctx context.Context, name string, r request) (answer, error) {
 	p, err := c.connect(ctx, name)
 	if err != nil {
@@ -72,11 +73,11 @@ func (c *client) call(ctx context.Context, name string, r request) (answer, erro
 	})
 }
 
-// connect returns the connection to a gateway, and dials if there is none.
+// connect returns the connection to the named gateway, dialing it if necessary.
 func (c *client) connect(ctx context.Context, name string) (peerConn, error) {
 	addr, ok := c.book.lookup(name)
 	if !ok {
-		return peerConn{}, fmt.Errorf("the address of gateway %s is not known", name)
+		return peerConn{}, fmt.Errorf("the address of gateway %s is unknown", name)
 	}
 	c.mu.Lock()
 	if c.peers != nil && c.peers[name] == nil {

@@ -12,33 +12,33 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Format versions of changes and images, written as their first byte. A gateway
-// stops at a version that it does not know, instead of applying something else.
+// Format versions of changes and images, written as the first byte of the encoding. A gateway that meets an
+// unknown version stops applying changes rather than risk misinterpreting them.
 //
-// A new version is needed unless older gateways may ignore the new field. A new
-// kind of change needs none either: decodeChange recognises it as unknown.
+// Adding a field requires a new version, unless older gateways can safely ignore the field. Adding a kind of
+// change does not, because decodeChange recognizes it as unknown.
 const (
 	changeVersion = 1
-	imageVersion  = 3 // 1 and 2 are the same without some fields
+	imageVersion  = 3 // versions 1 and 2 are the same except that they lack some fields
 )
 
 // errNewer means that data was written by a newer version of Cistern.
-var errNewer = errors.New("written by a newer version of Cistern; update this gateway")
+var errNewer = errors.New("written by a newer version of Cistern; upgrade this gateway")
 
-// encodeChange returns a change as it goes into the log.
+// encodeChange encodes a change for the raft log.
 func encodeChange(c metadata.Change) ([]byte, error) {
 	if c.Kinds() != 1 {
-		return nil, fmt.Errorf("a change needs exactly one kind: %w", metadata.ErrInvalid)
+		return nil, fmt.Errorf("a change must have exactly one kind: %w", metadata.ErrInvalid)
 	}
 	b, err := encode(changeVersion, &c)
 	if err == nil && len(b) > ChangeBytesMax {
-		err = fmt.Errorf("%w: %d bytes, allowed are %d", ErrTooLarge, len(b), ChangeBytesMax)
+		err = fmt.Errorf("%w: %d bytes, the limit is %d", ErrTooLarge, len(b), ChangeBytesMax)
 	}
 	return b, err
 }
 
-// decodeChange returns errNewer if only newer versions understand the change,
-// and another error if the change is damaged.
+// decodeChange decodes a change from the raft log. It returns errNewer if only a newer version can understand
+// the change, and some other error if the change is corrupt.
 func decodeChange(b []byte) (c metadata.Change, err error) {
 	if err := decode(b, changeVersion, &c); err != nil {
 		return metadata.Change{}, fmt.Errorf("change: %w", err)
@@ -49,8 +49,8 @@ func decodeChange(b []byte) (c metadata.Change, err error) {
 	return c, nil
 }
 
-// imageRecord is an image as encoded in a snapshot. It has sorted lists instead
-// of maps, so that equal images have equal bytes.
+// imageRecord is the encoding of an image in a snapshot. It uses sorted slices instead of maps so that equal
+// images encode to the same bytes. The msgpack field names are part of the on-disk format.
 type imageRecord struct {
 	Index   uint64
 	Site    string
@@ -145,7 +145,7 @@ func decode(b []byte, version byte, v any) error {
 	case len(b) == 0:
 		return errors.New("empty")
 	case b[0] > version:
-		return fmt.Errorf("version %d, this gateway knows %d: %w", b[0], version, errNewer)
+		return fmt.Errorf("version %d, this gateway supports up to %d: %w", b[0], version, errNewer)
 	case b[0] == 0:
 		return fmt.Errorf("version %d: %w", b[0], errDamaged)
 	}

@@ -69,7 +69,7 @@ func TestImageVersions(t *testing.T) {
 	}
 }
 
-// Snapshots and changes of newer versions are refused.
+// Snapshots and changes from newer versions are rejected.
 func TestNewerVersions(t *testing.T) {
 	img, _ := encodeImage(testImage())
 	img[0] = imageVersion + 1
@@ -86,25 +86,25 @@ func TestNewerVersions(t *testing.T) {
 		m.Apply(&raft.Log{Index: 1, Data: form})
 		r := m.Apply(&raft.Log{Index: 2, Data: b}).(metadata.Result)
 		if r.Err() == nil || m.behind.Load() == nil {
-			t.Errorf("a newer %s: got %+v, want an error, and that the gateway is behind", name, r)
+			t.Errorf("a newer %s: got %+v, want an error and the gateway marked as behind", name, r)
 		}
 		m.Apply(&raft.Log{Index: 3, Data: form})
 		if i := m.image.Load().Index; i != 1 {
 			t.Errorf("a newer %s: the image has index %d, want 1", name, i)
 		}
 		if _, err := m.Snapshot(); err == nil {
-			t.Errorf("a newer %s: Snapshot succeeded, without the change", name)
+			t.Errorf("a newer %s: Snapshot succeeded without the change", name)
 		}
 	}
 }
 
-// Invalid changes are refused, and count in the index, on all gateways alike.
+// An invalid change is rejected but still advances the index, in the same way on every gateway.
 func TestInvalidChange(t *testing.T) {
 	m := testMachine()
 	for i, b := range [][]byte{nil, {0}, {changeVersion}, {changeVersion, 0xc1}, []byte("\x01\x81\xa2at\xa1x"), bytes.Repeat([]byte{1}, 100)} {
 		r := m.Apply(&raft.Log{Index: uint64(i + 1), Data: b}).(metadata.Result)
 		if !errors.Is(r.Err(), metadata.ErrInvalid) || m.image.Load().Index != uint64(i+1) {
-			t.Errorf("%x: got %+v, want %v, and the next index", b, r, metadata.ErrInvalid)
+			t.Errorf("%x: got %+v, want %v and the next index", b, r, metadata.ErrInvalid)
 		}
 	}
 }
@@ -154,7 +154,7 @@ func FuzzFrames(f *testing.F) {
 	})
 }
 
-// The transport refuses messages on which raft would panic.
+// The transport rejects messages that would make raft panic.
 func TestInvalidMessages(t *testing.T) {
 	g := &raftTransport{filter: noFilter{}}
 	good := raft.EncodeConfiguration(configurationOf([]Server{{"a", "a:1", true}}))
@@ -174,7 +174,7 @@ func TestInvalidMessages(t *testing.T) {
 		answers := make(chan raft.RPCResponse, 1)
 		rpc := raft.RPC{Command: c.command, RespChan: answers, Reader: bytes.NewReader(nil)}
 		if g.refuses(&rpc) != c.refused || len(answers) == 1 != c.refused {
-			t.Errorf("%s: got %d answers, want it refused: %v", c.name, len(answers), c.refused)
+			t.Errorf("%s: got %d responses, want rejected: %v", c.name, len(answers), c.refused)
 		}
 	}
 }

@@ -12,59 +12,59 @@ import (
 
 // Protocols on the site port.
 const (
-	ProtocolRaft   = "cistern-raft"   // between the raft libraries
+	ProtocolRaft   = "cistern-raft"   // raft's own RPCs
 	ProtocolQuorum = "cistern-quorum" // forwarded changes, invitations and status requests
 )
 
-// Limits of one gateway's quorum.
+// Limits that apply to each gateway's Quorum.
 const (
-	ChangeBytesMax   = 256 << 10 // one change, encoded
+	ChangeBytesMax   = 256 << 10 // encoded size of one change
 	frameBytesMax    = ChangeBytesMax + 4<<10
-	snapshotBytesMax = 64 << 20 // the whole metadata of a site, encoded
-	proposalsMax     = 128      // concurrent changes at this gateway, its own and forwarded ones
-	connRequestsMax  = 32       // concurrent requests on an inbound connection of ProtocolQuorum
+	snapshotBytesMax = 64 << 20 // encoded size of all of a site's metadata
+	proposalsMax     = 128      // concurrent proposals on this gateway, both local and forwarded
+	connRequestsMax  = 32       // concurrent requests per inbound ProtocolQuorum connection
 	snapshotsRetain  = 2
-	trailingLogs     = 256 // entries kept behind a snapshot, so that a follower needs no snapshot after a short absence
+	trailingLogs     = 256 // entries retained behind a snapshot, so that a follower can catch up from the log after a short outage
 	snapshotEvery    = 512 // entries between snapshots
-	logCache         = 256 // entries kept in memory for followers that are nearly up to date
+	logCache         = 256 // entries cached in memory for followers that are nearly up to date
 
-	forwardTimeoutMax = 30 * time.Second // for a forwarded change at the leader
-	answerTimeout     = 40 * time.Second // longer than forwardTimeoutMax; then the client ends the connection
+	forwardTimeoutMax = 30 * time.Second // how long the leader works on a forwarded change
+	answerTimeout     = 40 * time.Second // must exceed forwardTimeoutMax; the client closes the connection when it expires
 	requestTimeout    = 2 * time.Second  // for an invitation or a status request
 	dialTimeout       = 3 * time.Second  // two round trips
-	connIdle          = 30 * time.Second // after which the client dials again
-	connIdleServer    = 2 * connIdle     // longer than the client's, so that no request meets a closing connection
+	connIdle          = 30 * time.Second // idle time after which the client redials
+	connIdleServer    = 2 * connIdle     // longer than the client's, so that no request is sent on a connection that is being closed
 )
 
-// Deadlines of the steps of a shutdown, counted from the end of Run's context. Each
-// step is given up at its deadline. The last one has to come before the agent stops
-// waiting for Run.
+// Deadlines for the steps of a shutdown, measured from the moment Run's context is canceled. A step is
+// abandoned at its deadline. The last deadline must expire before the agent stops waiting for Run.
 const (
-	stopHandOver = 3 * time.Second // transfer of raft leadership
-	stopSettle   = 5 * time.Second // pending changes
-	stopEnd      = 7 * time.Second // raft itself, which sometimes never completes a future
+	stopHandOver = 3 * time.Second // transferring raft leadership
+	stopSettle   = 5 * time.Second // waiting for pending changes
+	stopEnd      = 7 * time.Second // shutting down raft, which sometimes never completes a future
 )
 
-// ErrNotEnded is returned by Run if raft did not end in time. No change is lost: all
-// of them are on flash. But raft.db stays locked until the process ends, and Config.Dir
-// can't be opened again before.
-var ErrNotEnded = errors.New("raft did not end and keeps its file locked")
+// ErrNotEnded is returned by Run if raft did not shut down in time. No changes are lost, because all of them
+// are on disk. However, raft.db stays locked until the process exits, so Config.Dir cannot be reopened before
+// then.
+var ErrNotEnded = errors.New("raft did not shut down and its file is still locked")
 
-// Errors of proposals without a result.
+// Errors returned for proposals that produced no result.
 var (
-	// ErrUnknownOutcome means that the change may have been made or not. Check
-	// the image, or propose the change again if making it twice does no harm.
-	ErrUnknownOutcome = errors.New("it is unknown whether the change was made")
-	// ErrNoLeader means that the change was not made: no raft leader was found in time.
+	// ErrUnknownOutcome means that the change may or may not have been applied. The caller can check the
+	// image, or propose the change again if it is idempotent.
+	ErrUnknownOutcome = errors.New("it is unknown whether the change was applied")
+	// ErrNoLeader means that the change was not applied because no raft leader was found in time.
 	ErrNoLeader = errors.New("the site has no raft leader")
-	// ErrTooLarge means that the change was not made and never will be.
+	// ErrTooLarge means that the change was not applied because it exceeds the size limit. Retrying will not
+	// help.
 	ErrTooLarge = errors.New("the change is too large")
-	// ErrStopped means that the change was not made because this gateway stops.
+	// ErrStopped means that the change was not applied because this gateway is shutting down.
 	ErrStopped = errors.New("the quorum is stopped")
 )
 
-// errNotLeader means that a change was certainly not made, because the gateway that
-// got it is not the raft leader.
+// errNotLeader means that a change was definitely not applied because the gateway that received it is not the
+// raft leader.
 var errNotLeader = errors.New("not the raft leader")
 
 // Port connects gateways to each other. *port.Port implements it.
@@ -73,24 +73,24 @@ type Port interface {
 	Dial(ctx context.Context, addr, protocol string) (net.Conn, error)
 }
 
-// Profile holds the times that depend on the network between the gateways.
+// Profile holds the timeouts that depend on the network between the gateways.
 type Profile struct {
-	Heartbeat time.Duration // raft.Config.HeartbeatTimeout: time without a message of the leader after which others stand for election
+	Heartbeat time.Duration // raft.Config.HeartbeatTimeout: how long a follower goes without hearing from the leader before it starts an election
 	Election  time.Duration // raft.Config.ElectionTimeout: how long a candidate waits for votes
-	Lease     time.Duration // raft.Config.LeaderLeaseTimeout: time without answers of a majority after which the leader steps down
-	Commit    time.Duration // raft.Config.CommitTimeout: an idle leader repeats its commit index within twice this
-	RPC       time.Duration // for one raft request, a follower's slow fsync included
-	Rank      time.Duration // delay between one candidate and the next after Suspect
+	Lease     time.Duration // raft.Config.LeaderLeaseTimeout: how long the leader goes without hearing from a majority before it steps down
+	Commit    time.Duration // raft.Config.CommitTimeout: an idle leader resends its commit index within twice this time
+	RPC       time.Duration // timeout for one raft RPC, including a slow fsync on the follower
+	Rank      time.Duration // delay between successive candidates after Suspect
 }
 
-// Wired is for gateways on a cable. A shorter Heartbeat would gain nothing: gossip
-// needs 0.8 to 1 s to detect a gateway that has stopped.
+// Wired returns the profile for gateways on a wired network. A shorter Heartbeat would not help, because
+// gossip takes 0.8 to 1 s to detect that a gateway has stopped.
 func Wired() Profile {
 	return Profile{Heartbeat: 500 * time.Millisecond, Election: 500 * time.Millisecond, Lease: 500 * time.Millisecond,
 		Commit: time.Second, RPC: 3 * time.Second, Rank: 80 * time.Millisecond}
 }
 
-// Wifi tolerates the pauses of a radio link.
+// Wifi returns a profile that tolerates the latency spikes of a wireless link.
 func Wifi() Profile {
 	return Profile{Heartbeat: 600 * time.Millisecond, Election: 600 * time.Millisecond, Lease: 600 * time.Millisecond,
 		Commit: time.Second, RPC: 5 * time.Second, Rank: 150 * time.Millisecond}
@@ -98,21 +98,22 @@ func Wifi() Profile {
 
 // Config is the configuration of one gateway's Quorum.
 type Config struct {
-	Dir     string // holds raft.db
-	Name    string // of this gateway; unique on the site, never changed
-	Address string // host:port of its site port, as other gateways reach it
+	Dir     string // directory that holds raft.db
+	Name    string // this gateway's name; unique within the site and never changed
+	Address string // host:port at which other gateways reach this gateway's site port
 	Port    Port
 	Profile Profile
 	Logger  *slog.Logger
-	// RareHeartbeats makes raft's heartbeats rare between this gateway and others that have it set as well
-	// (gossip.Meta). In return, a gateway that is cut off notices later that it has no raft leader.
+	// RareHeartbeats reduces the rate of raft heartbeats between this gateway and others that also set it
+	// (see gossip.Meta). The cost is that a gateway that is cut off takes longer to notice that it has no
+	// raft leader.
 	RareHeartbeats bool
 }
 
 func (c *Config) validate() error {
 	switch {
 	case c.Dir == "" || c.Name == "" || c.Address == "":
-		return fmt.Errorf("quorum: dir (%q), name (%q) and address (%q) are needed", c.Dir, c.Name, c.Address)
+		return fmt.Errorf("quorum: dir (%q), name (%q) and address (%q) are required", c.Dir, c.Name, c.Address)
 	case c.Port == nil:
 		return errors.New("quorum: no port")
 	}

@@ -8,8 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// refuses answers requests that must not reach raft, and reports whether rpc was one. They carry entries on
-// which raft would panic, or a log that contradicts the entries applied here.
+// refuses responds with an error to a request that must not reach raft, and reports whether it did. Such a
+// request carries either entries that would make raft panic or a log that contradicts the entries this
+// gateway has applied.
 func (t *raftTransport) refuses(rpc *raft.RPC) bool {
 	switch r := rpc.Command.(type) {
 	case *raft.AppendEntriesRequest:
@@ -36,7 +37,7 @@ func (t *raftTransport) refuses(rpc *raft.RPC) bool {
 
 var rpcHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 
-// checkDiverged ends this gateway's quorum if err is ErrDiverged. It returns err.
+// checkDiverged shuts down this gateway's Quorum if err is ErrDiverged. It returns err.
 func (t *raftTransport) checkDiverged(err error) error {
 	if errors.Is(err, ErrDiverged) {
 		t.filter.diverge(err)
@@ -44,7 +45,7 @@ func (t *raftTransport) checkDiverged(err error) error {
 	return err
 }
 
-// ballotOf returns the ballot in a request for a vote, and false for other requests.
+// ballotOf returns the ballot in a vote or pre-vote request. It returns false for any other request.
 func ballotOf(rpc *raft.RPC) (ballot, bool) {
 	switch r := rpc.Command.(type) {
 	case *raft.RequestVoteRequest:
@@ -55,9 +56,9 @@ func ballotOf(rpc *raft.RPC) (ballot, bool) {
 	return ballot{}, false
 }
 
-// refusesVote refuses votes that raft would grant but this gateway must not. After its card was replaced or
-// restored from an older image, it may lack entries that it has confirmed. Its vote could then elect a leader
-// that never had them.
+// refusesVote denies a vote that raft would grant but this gateway must not, and reports whether it did. If
+// the gateway's disk was replaced or restored from an older image, its log may be missing entries that it
+// acknowledged. Its vote could then elect a leader that never had those entries.
 func (t *raftTransport) refusesVote(rpc *raft.RPC, b ballot) bool {
 	yes, term := t.filter.mayVote(b)
 	switch {
@@ -71,8 +72,8 @@ func (t *raftTransport) refusesVote(rpc *raft.RPC, b ballot) bool {
 	return true
 }
 
-// checkEntry returns an error for entries on which raft panics: types that only a
-// newer version knows, and configurations that can't be decoded.
+// checkEntry returns an error for an entry that would make raft panic: one whose type only a newer version
+// knows, or a configuration that cannot be decoded.
 func checkEntry(l *raft.Log) error {
 	switch {
 	case l == nil || l.Type > raft.LogConfiguration:

@@ -16,16 +16,16 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// newSiteID returns a name that no other site has.
+// newSiteID returns a random, unique site ID.
 func newSiteID() string {
 	var b [8]byte
 	rand.Read(b[:])
 	return hex.EncodeToString(b[:])
 }
 
-// founders returns the gateways that form a site now, sorted by name. All of them are present, and none has a higher
-// bootstrap_expect than their number. founders returns nil if there are too few of them, or if any gateway has a site
-// already.
+// founders returns the gateways that should form a site now, sorted by name. All of them are present, and
+// there are at least as many as the highest bootstrap_expect among them. It returns nil if there are too few
+// gateways or if any gateway already belongs to a site.
 func founders(members []gossip.Member) []Server {
 	var list []gossip.Member
 	for _, m := range members {
@@ -55,9 +55,8 @@ func foundersOf(members []gossip.Member) (list []Server) {
 	return list
 }
 
-// form forms a site if enough gateways are present. The gateway with the lowest
-// name invites the others. When all have promised to take part, it bootstraps
-// raft, which then contacts them.
+// form forms a site if enough gateways are present. The gateway whose name sorts first invites the others.
+// Once they have all promised to join, it bootstraps raft, which then contacts them.
 func (k *Keeper) form(ctx context.Context, members []gossip.Member) {
 	q := k.Quorum
 	servers := founders(members)
@@ -71,7 +70,7 @@ func (k *Keeper) form(ctx context.Context, members []gossip.Member) {
 	}
 	for _, s := range servers {
 		if err := k.invite(ctx, s.Name, p); err != nil {
-			k.noteForming(fmt.Sprintf("%s can't take part: %v", s.Name, err))
+			k.noteForming(fmt.Sprintf("%s cannot join: %v", s.Name, err))
 			return
 		}
 		p.Agreed = append(p.Agreed, s.Name)
@@ -79,12 +78,13 @@ func (k *Keeper) form(ctx context.Context, members []gossip.Member) {
 	k.noteForming("")
 	k.Logger.Info("forming a site", "gateways", p.Members)
 	if err := q.await(ctx, func() raft.Future { return q.raft.BootstrapCluster(configurationOf(servers)) }); err != nil {
-		k.Logger.Error("a site can't be formed", "error", err)
+		k.Logger.Error("failed to form a site", "error", err)
 	}
 }
 
-// absentSite returns the reason why no site is formed if only absent gateways have one, and "" otherwise. Gossip
-// remembers an absent gateway until this process ends, and only an operator knows whether it will be back.
+// absentSite explains why no site is being formed if the only gateways that belong to one are offline, and
+// returns "" otherwise. Gossip remembers an offline gateway until this process exits, and only an operator
+// knows whether it will come back.
 func absentSite(members []gossip.Member) string {
 	var names []string
 	for _, m := range members {
@@ -100,14 +100,14 @@ func absentSite(members []gossip.Member) string {
 		return ""
 	}
 	slices.Sort(names)
-	return fmt.Sprintf("a site exists already, but its gateways are away: start %s. If they are gone for good, or have other names now: restart this gateway",
+	return fmt.Sprintf("a site already exists, but its gateways are offline: start %s. If they are permanently gone or have been renamed, restart this gateway",
 		strings.Join(names, ", "))
 }
 
-// noteForming notes why a site can't be formed, and logs each reason once.
+// noteForming records why a site cannot be formed, and logs the reason when it changes.
 func (k *Keeper) noteForming(reason string) {
 	if last := k.Quorum.forming.Swap(&reason); reason != "" && text(last) != reason {
-		k.Logger.Info("a site can't be formed yet", "reason", reason)
+		k.Logger.Info("cannot form a site yet", "reason", reason)
 	}
 }
 
@@ -124,10 +124,9 @@ func (k *Keeper) invite(ctx context.Context, name string, p promise) error {
 	return err
 }
 
-// votersFor returns the number of voters for n gateways. It is odd, because an
-// even number tolerates no more failures and needs one more answer for a majority.
-// Two is the exception: each of two gateways then has all changes if the card of
-// the other dies.
+// votersFor returns the number of voters for a site of n gateways. The number is odd, because one more voter
+// would enlarge the majority without tolerating more failures. Two gateways are the exception: both vote, so
+// that each still has every change if the other's disk dies.
 func votersFor(n int) int {
 	n = min(n, metadata.VotersMax)
 	if n > 2 && n%2 == 0 {

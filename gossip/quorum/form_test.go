@@ -13,13 +13,14 @@ import (
 	"cistern/gossip"
 )
 
-// Gateways lose power while they form a site. After their next start they form it, whatever write was the last one.
+// Gateways that lose power while forming a site finish forming it after they restart, no matter which write
+// was the last.
 func TestFormAfterPowerCut(t *testing.T) {
 	for _, names := range [][]string{{"a"}, {"a", "b"}} {
 		t.Run(fmt.Sprint(names), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				for i, cards := range formAndCopy(t, names) {
-					t.Logf("power cut before write %d", i)
+					t.Logf("power failure before write %d", i)
 					s := newSite(t, len(names))
 					for _, name := range names {
 						s.boot(name, name+":9000", cards[name])
@@ -32,7 +33,8 @@ func TestFormAfterPowerCut(t *testing.T) {
 	}
 }
 
-// Gateway b is gone for good after any write of their new site. Gateway a then has a site, or its status names b.
+// Gateway b disappears permanently after an arbitrary write while the site is being formed. Gateway a must
+// then either have a site or name b in its status.
 func TestFounderLeaves(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		for i, cards := range formAndCopy(t, []string{"a", "b"}) {
@@ -47,7 +49,8 @@ func TestFounderLeaves(t *testing.T) {
 	})
 }
 
-// A gateway that has a site is away, perhaps for Recover. The others form no second site, and name it.
+// A gateway that belongs to a site is offline, perhaps for Recover. The others do not form a second site, and
+// their status names the missing gateway.
 func TestSiteIsAway(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newSite(t, 1)
@@ -63,7 +66,8 @@ func TestSiteIsAway(t *testing.T) {
 	})
 }
 
-// formAndCopy forms a site. Before each write it copies the folders of all gateways. It returns the copies by gateway.
+// formAndCopy forms a site and copies the directories of all gateways before each write. It returns the
+// copies, keyed by gateway.
 func formAndCopy(t *testing.T, names []string) (cuts []map[string]string) {
 	s := newSite(t, len(names))
 	var mu sync.Mutex
@@ -97,7 +101,7 @@ func formAndCopy(t *testing.T, names []string) (cuts []map[string]string) {
 	return cuts
 }
 
-// Raft forms a site only if the store has no state. A term or a promise alone does not count as state.
+// Raft bootstraps only if the store has no state. A term or a promise by itself does not count as state.
 func TestStoreWithoutState(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -15,17 +15,16 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// machine implements raft.FSM. It applies changes to the image and publishes each
-// new image. The result is the same on every gateway, and no log entry makes it
-// panic. Raft calls it from one goroutine.
+// machine implements raft.FSM. It applies changes to the image and publishes each new image. It is
+// deterministic, and no log entry can make it panic. Raft calls it from a single goroutine.
 type machine struct {
 	image   atomic.Pointer[metadata.Image]
-	behind  atomic.Pointer[string] // why no further changes can be applied here; nil: they can
-	site    atomic.Pointer[string] // the site's ID, durable; known before the log is applied
+	behind  atomic.Pointer[string] // why this gateway cannot apply any more changes, or nil if it can
+	site    atomic.Pointer[string] // the site ID, which is persisted so that it is known before the log is applied
 	watch   *retry.Watchers
 	log     *slog.Logger
 	applied func(*raft.Log) // called after each change; may be nil
-	store   *store          // stores site; nil: site is not stored
+	store   *store          // where the site ID is persisted; may be nil
 }
 
 func newMachine(s *store, w *retry.Watchers, log *slog.Logger) *machine {
@@ -34,23 +33,23 @@ func newMachine(s *store, w *retry.Watchers, log *slog.Logger) *machine {
 	return m
 }
 
-// Apply implements raft.FSM; it returns a metadata.Result.
+// Apply implements raft.FSM. It returns a metadata.Result.
 //
-// At a change that only newer versions understand, the image stops: it stays
-// correct but old. The log is kept from there on until this gateway is updated.
+// When it reaches a change that only a newer version understands, the image stops advancing, so it is stale
+// but still correct. The log is retained from that point until this gateway is upgraded.
 func (m *machine) Apply(l *raft.Log) any {
 	if why := m.behind.Load(); why != nil {
 		return metadata.Refusal(metadata.ErrNotAllowed, *why)
 	}
 	img := m.image.Load()
-	if l.Index <= img.Index { // a snapshot had it
-		return metadata.Refusal(metadata.ErrInvalid, fmt.Sprintf("change %d was made before", l.Index))
+	if l.Index <= img.Index { // already covered by a snapshot
+		return metadata.Refusal(metadata.ErrInvalid, fmt.Sprintf("change %d was already applied", l.Index))
 	}
 	c, err := decodeChange(l.Data)
 	if errors.Is(err, errNewer) {
 		why := fmt.Sprintf("at change %d: %v", l.Index, err)
 		m.behind.Store(&why)
-		m.log.Error("this gateway can't apply further changes of the site's metadata", "index", l.Index, "error", err)
+		m.log.Error("this gateway cannot apply any more changes to the site metadata", "index", l.Index, "error", err)
 		m.watch.Wake()
 		return metadata.Refusal(metadata.ErrNotAllowed, why)
 	}
@@ -59,7 +58,7 @@ func (m *machine) Apply(l *raft.Log) any {
 		next, result, err = applyGuarded(img, l.Index, c)
 	}
 	if err != nil {
-		m.log.Error("an invalid change was skipped", incident.Panic.Attr(), "index", l.Index, "error", err)
+		m.log.Error("skipped an invalid change", incident.Panic.Attr(), "index", l.Index, "error", err)
 		skipped := *img
 		skipped.Index = l.Index
 		next, result = &skipped, metadata.Refusal(metadata.ErrInvalid, err.Error())
@@ -74,24 +73,24 @@ func (m *machine) Apply(l *raft.Log) any {
 
 var keySite = []byte("cistern-site")
 
-// publish makes an image the current one. The site's ID is also stored under a key
-// of its own: a gateway applies its log only after a raft leader has sent the
-// commit index, and has to announce its site before.
+// publish makes img the current image. It also stores the site ID under a separate key, because a gateway has
+// to announce its site right after it starts but does not apply its log until a raft leader has sent it the
+// commit index.
 func (m *machine) publish(img *metadata.Image) {
 	m.image.Store(img)
 	if site := m.site.Load(); img.Site != "" && (site == nil || *site != img.Site) {
 		m.site.Store(&img.Site)
 		if m.store != nil {
 			if err := m.store.Set(keySite, []byte(img.Site)); err != nil {
-				m.log.Error("the site's ID could not be stored", "site", img.Site, "error", err)
+				m.log.Error("failed to store the site ID", "site", img.Site, "error", err)
 			}
 		}
 	}
 	m.watch.Wake()
 }
 
-// applyGuarded calls controller.Apply and turns a panic into an error. The error
-// is the same on every gateway, because the input is.
+// applyGuarded calls controller.Apply and turns a panic into an error. Every gateway has the same input, so
+// every gateway gets the same error.
 func applyGuarded(img *metadata.Image, index uint64, c metadata.Change) (next *metadata.Image, r metadata.Result, err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -102,8 +101,7 @@ func applyGuarded(img *metadata.Image, index uint64, c metadata.Change) (next *m
 	return next, r, nil
 }
 
-// Snapshot implements raft.FSM. The image never changes, so there is nothing
-// to copy.
+// Snapshot implements raft.FSM. Images are immutable, so there is nothing to copy.
 func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 	if why := m.behind.Load(); why != nil {
 		return nil, fmt.Errorf("no snapshot: %s", *why)
@@ -120,7 +118,7 @@ func (m *machine) Restore(r io.ReadCloser) error {
 	}
 	img, err := decodeImage(b)
 	if err != nil {
-		m.log.Error("a snapshot of the metadata was refused", "error", err)
+		m.log.Error("rejected a metadata snapshot", "error", err)
 		return err
 	}
 	m.behind.Store(nil)

@@ -16,12 +16,13 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// pendingFuture is a raft.Future that ends when the channel is closed.
+// pendingFuture is a raft.Future that completes when the channel is closed.
 type pendingFuture chan struct{}
 
 func (f pendingFuture) Error() error { <-f; return nil }
 
-// Raft may never complete a future. await then ends with its context, or with raft.
+// Raft may never complete a future. In that case await returns when its context is canceled or raft shuts
+// down.
 func TestAwaitWithoutResult(t *testing.T) {
 	t.Parallel()
 	pending := make(pendingFuture)
@@ -31,16 +32,16 @@ func TestAwaitWithoutResult(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	if err := q.await(ctx, call); !errors.Is(err, context.Canceled) {
-		t.Errorf("after the end of the context: got %v, want Canceled", err)
+		t.Errorf("after canceling the context: got %v, want Canceled", err)
 	}
 	close(q.ended)
 	if err := q.await(context.Background(), call); !errors.Is(err, raft.ErrRaftShutdown) {
-		t.Errorf("after the end of raft: got %v, want ErrRaftShutdown", err)
+		t.Errorf("after raft shut down: got %v, want ErrRaftShutdown", err)
 	}
 }
 
-// One of two gateways can't write, so no change is committed. The leader keeps leading, since the other one answers. The
-// keeper can still be stopped.
+// One of two gateways cannot write, so no change is committed, but it still responds, so the leader stays in
+// place. The keeper can still be stopped.
 func TestKeeperStopsWithoutCommit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b")
@@ -66,13 +67,13 @@ func TestKeeperStopsWithoutCommit(t *testing.T) {
 	})
 }
 
-// blockingLog is a log handler that blocks at the first line with a message.
+// blockingLog is a log handler that blocks the first time a given message is logged.
 type blockingLog struct {
 	slog.Handler
 	message  string
 	once     sync.Once
-	reached  chan struct{} // closed at that line
-	released chan struct{} // close it to continue
+	reached  chan struct{} // closed when the message is logged
+	released chan struct{} // close to unblock the handler
 }
 
 func (b *blockingLog) Handle(_ context.Context, r slog.Record) error {
@@ -92,7 +93,7 @@ func (noFilter) hasPassed(uint64) bool          { return false }
 func (noFilter) mayStand(uint64) (bool, uint64) { return true, 0 }
 func (noFilter) compareEntries(r *raft.AppendEntriesRequest) error {
 	for _, l := range r.Entries {
-		_ = l.Index // Quorum reads it too: the race detector then checks it
+		_ = l.Index // Quorum also reads the entries; this lets the race detector check that access
 	}
 	return nil
 }
@@ -107,7 +108,8 @@ func (emptyMachine) Apply(*raft.Log) any                 { return nil }
 func (emptyMachine) Snapshot() (raft.FSMSnapshot, error) { return nil, io.EOF }
 func (emptyMachine) Restore(r io.ReadCloser) error       { return r.Close() }
 
-// fakeVoter answers for a gateway. It accepts all requests. While delaying is set, it queues requests with entries instead.
+// fakeVoter stands in for a gateway and accepts all requests. While delaying is set, it queues requests that
+// carry entries instead.
 type fakeVoter struct {
 	delaying atomic.Bool
 	delayed  chan raft.RPC
@@ -128,7 +130,8 @@ func (v *fakeVoter) run(ctx context.Context, requests <-chan raft.RPC) {
 	}
 }
 
-// answer accepts a request. If newer is not 0, it refuses entries with a term that is higher by newer.
+// answer accepts a request. If newer is not 0, it instead rejects entries and responds with a term that is
+// higher by newer.
 func (v *fakeVoter) answer(rpc raft.RPC, newer uint64) {
 	head := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 	switch c := rpc.Command.(type) {
@@ -139,8 +142,8 @@ func (v *fakeVoter) answer(rpc raft.RPC, newer uint64) {
 	}
 }
 
-// A leader was suspended, and meanwhile another gateway was elected in a newer term. The old leader gets the newer term in an
-// answer while other requests are in flight. Then it has to stop without blocking.
+// While a leader was suspended, another gateway was elected in a newer term. The old leader learns of that
+// term from a response while other requests are in flight. It must then shut down without blocking.
 func TestReplacedLeaderStops(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		h := &blockingLog{message: "raft: peer has newer term, stopping replication", reached: make(chan struct{}), released: make(chan struct{})}
@@ -190,6 +193,6 @@ func TestReplacedLeaderStops(t *testing.T) {
 		stopping, ended := r.Shutdown(), make(chan struct{})
 		ta.Close()
 		go func() { stopping.Error(); close(ended) }()
-		await.Value(t, ended, "the end of raft")
+		await.Value(t, ended, "raft to shut down")
 	})
 }

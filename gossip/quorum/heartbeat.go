@@ -9,35 +9,36 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Raft's leader sends each follower 5 to 10 heartbeats within Profile.Heartbeat. They were three quarters of all
-// packets of a site at rest. Between gateways that agree (Config.RareHeartbeats) a heartbeat is sent only if no
-// other message was answered within heartbeatEvery. Meanwhile each side answers its own raft.
+// The raft leader sends each follower 5 to 10 heartbeats per Profile.Heartbeat, which accounted for three
+// quarters of all packets on an idle site. Between gateways that both set Config.RareHeartbeats, a heartbeat
+// is therefore sent only if the follower has not responded to any other message within heartbeatEvery. In
+// between, each side simulates the suppressed messages for its own raft.
 //
-// Raft then notices a silent leader later, by up to silenceMax. Gossip notices it first, see
+// As a result, raft takes up to silenceMax longer to notice an unresponsive leader. Gossip notices first; see
 // Keeper.replaceLeader.
 const (
 	heartbeatEvery = 2 * time.Second
-	// silenceMax is how long a follower's raft takes its leader for alive after the leader's last message.
-	// It allows for one message that comes late.
+	// silenceMax is how long after the leader's last message a follower's raft still considers the leader
+	// alive. It allows for one late message.
 	silenceMax = 5 * heartbeatEvery / 2
-	// stepMax is how long raft waits at most for the answer to a heartbeat that is not sent. Without it raft
-	// would wake the process 25 times a second to send nothing.
+	// stepMax is the longest that the simulated response to a suppressed heartbeat is delayed. Without the
+	// delay, raft would wake the process 25 times a second only to send nothing.
 	stepMax = 250 * time.Millisecond
 )
 
-// heartbeats has the last messages between this gateway's raft and the others.
+// heartbeats tracks the most recent messages between this gateway's raft and its peers.
 type heartbeats struct {
 	rare bool          // Config.RareHeartbeats
-	step time.Duration // between heartbeats that this gateway simulates for its own raft
+	step time.Duration // interval between the heartbeats that this gateway simulates for its own raft
 
 	handler    func(raft.RPC) // raft's fast path for heartbeats
-	leaderSeen chan struct{}  // gets a value when leader is updated; buffers one
+	leaderSeen chan struct{}  // signaled when leader is updated; capacity 1
 
 	mu       sync.Mutex
-	agreed   map[raft.ServerID]time.Duration // round trips of the followers that are alive and accept rare heartbeats
-	answered map[raft.ServerID]contact       // followers' last answers
-	leader   contact                         // its last message
-	last     raft.AppendEntriesRequest       // of the leader, as a heartbeat
+	agreed   map[raft.ServerID]time.Duration // round-trip times of the live followers that accept rare heartbeats
+	answered map[raft.ServerID]contact       // each follower's last response
+	leader   contact                         // the leader's last message
+	last     raft.AppendEntriesRequest       // the leader's last request, reduced to a heartbeat
 }
 
 // contact is the time and term of a gateway's last message.
@@ -56,7 +57,7 @@ func isHeartbeat(r *raft.AppendEntriesRequest) bool {
 	return r.PrevLogEntry == 0 && r.LeaderCommitIndex == 0 && len(r.Entries) == 0
 }
 
-// agree notes whether heartbeats to a follower may be rare from now on.
+// agree records whether heartbeats to a follower may be suppressed from now on.
 func (h *heartbeats) agree(name string, yes bool, roundTrip time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -66,8 +67,9 @@ func (h *heartbeats) agree(name string, yes bool, roundTrip time.Duration) {
 	}
 }
 
-// mayRest reports whether a heartbeat need not be sent: the follower has recently answered another message. Raft sends one
-// every 1 to 2 s, so a distant follower never gets a heartbeat. The leader's lease would end while it waits for the answer.
+// mayRest reports whether a heartbeat can be skipped because the follower recently responded to another
+// message. Raft sends such a message every 1 to 2 s, so a follower with a long round trip never gets a real
+// heartbeat. If it did, the leader's lease would expire while it waited for the response.
 func (h *heartbeats) mayRest(to raft.ServerID, term uint64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -76,14 +78,15 @@ func (h *heartbeats) mayRest(to raft.ServerID, term uint64) bool {
 	return agreed && last.term == term && time.Since(last.at) < heartbeatEvery+3*roundTrip
 }
 
-// noteAnswer notes that a follower has answered.
+// noteAnswer records a response from a follower.
 func (h *heartbeats) noteAnswer(of raft.ServerID, term uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.answered[of] = contact{time.Now(), term}
 }
 
-// resume makes raft send every heartbeat to a gateway again, until the gateway answers. Distant gateways get none: see mayRest.
+// resume stops suppressing heartbeats to a gateway until it responds again. Gateways with a long round trip
+// are exempt; see mayRest.
 func (h *heartbeats) resume(to raft.ServerID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -92,7 +95,7 @@ func (h *heartbeats) resume(to raft.ServerID) {
 	}
 }
 
-// noteLeader notes a message of the raft leader.
+// noteLeader records a message from the raft leader.
 func (h *heartbeats) noteLeader(r *raft.AppendEntriesRequest) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -104,8 +107,8 @@ func (h *heartbeats) noteLeader(r *raft.AppendEntriesRequest) {
 	retry.Wake(h.leaderSeen)
 }
 
-// noteClosed notes that a gateway has closed a connection. If it was the raft leader, its process has
-// probably ended, so the leader no longer counts as alive.
+// noteClosed records that a gateway closed a connection. If that gateway is the raft leader, its process has
+// probably exited, so it is no longer considered alive.
 func (h *heartbeats) noteClosed(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -114,14 +117,16 @@ func (h *heartbeats) noteClosed(name string) {
 	}
 }
 
-// lastOfLeader returns a heartbeat of the raft leader, and whether the leader still counts as alive.
+// lastOfLeader returns a heartbeat from the raft leader and reports whether the leader is still considered
+// alive.
 func (h *heartbeats) lastOfLeader() (raft.AppendEntriesRequest, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.last, time.Since(h.leader.at) < silenceMax
 }
 
-// AppendEntries implements raft.Transport. A heartbeat that need not be sent counts as answered.
+// AppendEntries implements raft.Transport. It simulates a successful response to a heartbeat that can be
+// skipped.
 func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
 	if t.filter.hasPassed(r.Term) {
 		return errFormerTerm
@@ -152,8 +157,8 @@ func (t *raftTransport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	})
 }
 
-// repeatHeartbeats gives this gateway's raft the leader's last heartbeat again, as long as the leader counts
-// as alive. That changes nothing but the time of the last contact.
+// repeatHeartbeats replays the leader's last heartbeat to the local raft for as long as the leader is
+// considered alive. The only effect is to refresh raft's time of last contact.
 func (t *raftTransport) repeatHeartbeats() {
 	h := &t.heartbeats
 	next := time.NewTimer(h.step)

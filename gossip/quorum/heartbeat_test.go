@@ -7,14 +7,14 @@ import (
 	"cistern/gossip"
 )
 
-// settledLeader waits until the site is idle after its start, and returns the raft leader.
+// settledLeader waits until the site has become idle after startup and returns the raft leader.
 func (s *site) settledLeader() string {
 	s.t.Helper()
 	time.Sleep(20 * time.Second)
 	return s.leader()
 }
 
-// An idle site sends few heartbeats. They are enough to avoid elections.
+// An idle site sends few heartbeats, but enough to avoid elections.
 func TestHeartbeatsOfIdleSite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, names(3)...)
@@ -23,7 +23,7 @@ func TestHeartbeatsOfIdleSite(t *testing.T) {
 		before := s.net.writes.Load()
 		time.Sleep(span)
 		perSecond := float64(s.net.writes.Load()-before) / span.Seconds()
-		// At most a message and its answer for each of two followers, once in Profile.Commit.
+		// Expect at most one message and its response per Profile.Commit for each of the two followers.
 		if perSecond > 4 {
 			t.Errorf("%.1f messages a second while the site is idle, want at most 4", perSecond)
 		}
@@ -33,7 +33,7 @@ func TestHeartbeatsOfIdleSite(t *testing.T) {
 	})
 }
 
-// Some gateways need frequent heartbeats, as with live_first.
+// Some gateways need frequent heartbeats, for example with live_first.
 func TestMixedHeartbeats(t *testing.T) {
 	for name, frequent := range map[string][]string{"one": {"g2"}, "two": {"g1", "g3"}} {
 		t.Run(name, func(t *testing.T) {
@@ -45,7 +45,7 @@ func TestMixedHeartbeats(t *testing.T) {
 				}
 				s.start(names(3)...)
 				s.formed(names(3)...)
-				for _, next := range names(3) { // each kind leads
+				for _, next := range names(3) { // each kind of gateway takes a turn as leader
 					for s.settledLeader() != next { // it may lose an election
 						_ = s.nodes[next].q.trans.startElection(t.Context())
 					}
@@ -60,16 +60,16 @@ func TestMixedHeartbeats(t *testing.T) {
 	}
 }
 
-// The raft leader no longer answers: its process hangs, or its cable is pulled. Another gateway leads as soon as gossip
-// declares the leader dead. Without gossip, raft detects it later.
+// The raft leader stops responding because its process hangs or its cable is unplugged. Another gateway takes
+// over as soon as gossip declares the leader dead. Without gossip, raft takes longer to detect the failure.
 func TestSilentLeaderIsReplaced(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		gossip time.Duration // until gossip declares the leader dead; 0 if it never does
-		most   time.Duration // until another one leads
+		most   time.Duration // upper bound on the time until another gateway takes over
 	}{
 		{"gossip", 950 * time.Millisecond, time.Second},
-		{"raft alone", 0, silenceMax + 4*Wired().Heartbeat},
+		{"raft only", 0, silenceMax + 4*Wired().Heartbeat},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -93,8 +93,8 @@ func TestSilentLeaderIsReplaced(t *testing.T) {
 	}
 }
 
-// The raft leader's process ends, and gossip does not notice. The others see the closed connections, and elect another
-// leader.
+// The raft leader's process exits without gossip noticing. The other gateways see its connections close and
+// elect a new leader.
 func TestLeaderWithClosedConnectionsIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, names(3)...)

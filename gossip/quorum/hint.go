@@ -9,10 +9,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Hint returns the image as if every entry in this gateway's log were committed.
-// It shows the site's streams to a gateway that starts without the others. Raft knows
-// the commit index only after contact with a majority, so no decision may be based
-// on a hint. Call it after Open and before Run.
+// Hint returns the image that would result if every entry in this gateway's log were committed. It lets a
+// gateway that starts without its peers see the site's streams. Raft learns the commit index only after
+// contacting a majority, so no decision may be based on the result. Call Hint after Open and before Run.
 func (q *Quorum) Hint() *metadata.Image {
 	image := q.Image()
 	last, err := q.store.LastIndex()
@@ -22,7 +21,7 @@ func (q *Quorum) Hint() *metadata.Image {
 	for index := image.Index + 1; index <= last; index++ {
 		var l raft.Log
 		if err := q.store.GetLog(index, &l); errors.Is(err, raft.ErrLogNotFound) {
-			continue // below a snapshot
+			continue // compacted into a snapshot
 		} else if err != nil {
 			return image
 		}
@@ -42,7 +41,8 @@ func (q *Quorum) Hint() *metadata.Image {
 	return image
 }
 
-// Close closes the file of a Quorum that never ran. Run closes it by itself.
+// Close closes the file of a Quorum that was never run. Otherwise it does nothing, because Run closes the
+// file. Errors come from the file system.
 func (q *Quorum) Close() error {
 	if retry.IsReady(q.stopped) || retry.IsReady(q.started) {
 		return nil

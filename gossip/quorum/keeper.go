@@ -22,38 +22,38 @@ import (
 
 const (
 	keeperTick     = time.Second
-	proposeTimeout = 5 * time.Second // one change that the keeper proposes
-	// unseenGrace is how long after a start a member may be missing in gossip
-	// before it counts as dead. Gossip needs a while to meet all members.
+	proposeTimeout = 5 * time.Second // for the changes that the keeper proposes
+	// unseenGrace is how long after startup a member may be missing from gossip before it is considered dead.
+	// Gossip takes a while to discover all members.
 	unseenGrace = 10 * time.Second
-	// roundsMax limits how often in a tick a change may cause the next one at
-	// once. Two rules that undo each other would otherwise wear out the flash.
+	// roundsMax limits how many times per tick a change may immediately trigger the next one. Without it, two
+	// rules that undo each other would wear out the flash.
 	roundsMax = 16
 )
 
-// Keeper forms the site. On the raft leader it also adapts raft's servers and the
-// image to the gateways that are alive.
+// Keeper forms the site. On the raft leader it also reconciles the raft configuration and the image with the
+// set of live gateways.
 type Keeper struct {
 	Quorum  *Quorum
-	Members func() []gossip.Member // this gateway included
-	// Changed is gossip's Watch: a channel that gets a value when members changed.
+	Members func() []gossip.Member // includes this gateway
+	// Changed is gossip's Watch. The channel that it returns is signaled whenever the members change.
 	Changed func() (<-chan struct{}, func())
 	Policy  controller.Policy
 	Logger  *slog.Logger
 
 	// Used by keepImage only.
-	leading       time.Time            // when this gateway became raft leader; zero: it is not
-	unregistered  map[string]time.Time // when a member was first seen alive in an unregistered incarnation
-	unreached     map[string]time.Time // when a gateway last reported that it can't connect to a member
+	leading       time.Time            // when this gateway became raft leader, or zero if it is not the leader
+	unregistered  map[string]time.Time // when each member was first seen alive in an unregistered incarnation
+	unreached     map[string]time.Time // when each member was last reported unreachable by some gateway
 	uplinks       uplinks
-	shownConflict string // the conflict that was logged last
+	shownConflict string // the most recently logged conflict
 
 	// Used by keepServers only.
 	serving        time.Time // like leading
-	removedChecked time.Time // last call of checkRemoved that sent requests
+	removedChecked time.Time // when checkRemoved last sent requests
 }
 
-// Run works until ctx ends.
+// Run runs the keeper until ctx is canceled. It always returns nil.
 func (k *Keeper) Run(ctx context.Context) error {
 	k.unregistered, k.unreached, k.uplinks = map[string]time.Time{}, map[string]time.Time{}, uplinks{}
 	k.Policy = cmp.Or(k.Policy, controller.DefaultPolicy())
@@ -63,8 +63,8 @@ func (k *Keeper) Run(ctx context.Context) error {
 	case <-ctx.Done():
 		return nil
 	}
-	// keepServers has a goroutine of its own: it waits for gateways that may not
-	// answer, and a failover must not wait for them.
+	// keepServers runs in its own goroutine because it waits for gateways that may not respond, and that must
+	// not delay a failover.
 	var wg sync.WaitGroup
 	wg.Go(func() { k.each(ctx, k.keepServers) })
 	k.each(ctx, k.keepImage)
@@ -72,8 +72,8 @@ func (k *Keeper) Run(ctx context.Context) error {
 	return nil
 }
 
-// each calls step at every event and tick. The changes that step makes are events
-// as well. After roundsMax steps that were not idle, they wait for the next tick.
+// each calls step on every event and every tick. The changes that step makes are events themselves, so once
+// step has done work roundsMax times, those events are ignored until the next tick.
 func (k *Keeper) each(ctx context.Context, step func(context.Context) (idle bool)) {
 	agreed, end := k.Quorum.Watch()
 	defer end()
@@ -104,8 +104,8 @@ func (k *Keeper) each(ctx context.Context, step func(context.Context) (idle bool
 	}
 }
 
-// keepImage proposes the changes that are due, if this gateway is the raft leader.
-// idle reports that there were none.
+// keepImage proposes any changes that are due if this gateway is the raft leader. It returns true if there
+// were none.
 func (k *Keeper) keepImage(ctx context.Context) (idle bool) {
 	members := k.Members()
 	for _, m := range members {
@@ -133,8 +133,8 @@ func (k *Keeper) keepImage(ctx context.Context) (idle bool) {
 	return k.proposeAll(ctx, controller.Decide(time.Now(), img, k.liveness(k.Quorum.c.Name, img, members), k.Policy))
 }
 
-// lead reports whether this gateway is the raft leader and its image has all
-// committed changes. Changes decided from an older image would only be refused.
+// lead reports whether this gateway is the raft leader and its image includes all committed changes. Changes
+// computed from a stale image would just be rejected.
 func (k *Keeper) lead(ctx context.Context) bool {
 	q := k.Quorum
 	if _, self := q.Leader(); !self {
@@ -146,7 +146,7 @@ func (k *Keeper) lead(ctx context.Context) bool {
 		return false
 	}
 	if q.leadsTooEarly() {
-		_ = q.leadInNextEra(ctx) // it fails only during a stop
+		_ = q.leadInNextEra(ctx) // fails only during shutdown
 		return false
 	}
 	if k.leading.IsZero() {
@@ -155,14 +155,14 @@ func (k *Keeper) lead(ctx context.Context) bool {
 		}
 		k.leading = time.Now()
 		if q.raft.CurrentTerm()/eraTerms > erasMax {
-			k.Logger.Warn("this site has started so often that a card restored from an image can cost records; `cistern site remove` without a name on all gateways ends that", "starts", erasMax)
+			k.Logger.Warn("this site has been restarted so many times that restoring a disk from an image can lose records; to fix this, run `cistern site remove` without a name on all gateways", "starts", erasMax)
 		}
 	}
 	return ctx.Err() == nil
 }
 
-// proposeAll proposes one change after the other. It stops at the first one that
-// fails: the next step decides again from the new image.
+// proposeAll proposes the changes one at a time. It stops at the first failure, and the next step recomputes
+// the changes from the new image.
 func (k *Keeper) proposeAll(ctx context.Context, changes []metadata.Change) (idle bool) {
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
@@ -179,7 +179,7 @@ func (k *Keeper) proposeAll(ctx context.Context, changes []metadata.Change) (idl
 		}
 		if err != nil {
 			if !errors.Is(err, errNotLeader) && ctx.Err() == nil {
-				k.Logger.Warn("a change of the site was not made", "change", kindOf(c), "error", err)
+				k.Logger.Warn("failed to apply a change to the site metadata", "change", kindOf(c), "error", err)
 			}
 			return false
 		}
@@ -206,7 +206,7 @@ func (k *Keeper) liveness(raftLeader string, img *metadata.Image, members []goss
 		}
 		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Unreached: g.Meta.Unreached.List()}
 		l.Disk, l.LeadsQuorum = diskOf(g), m.Name == raftLeader
-		if last, ok := k.unreached[m.Name]; ok && l.Alive { // a link that comes and goes must not take leaders with it
+		if last, ok := k.unreached[m.Name]; ok && l.Alive { // leadership must not follow a flapping link
 			l.For = min(l.For, now.Sub(last))
 		}
 		l.Unregistered = k.unregisteredFor(now, &m, g)
@@ -216,8 +216,8 @@ func (k *Keeper) liveness(raftLeader string, img *metadata.Image, members []goss
 	return list
 }
 
-// unregisteredFor returns how long a member has been alive in an incarnation that
-// the image does not have.
+// unregisteredFor returns how long a member has been alive in an incarnation that is not recorded in the
+// image.
 func (k *Keeper) unregisteredFor(now time.Time, m *metadata.Member, g gossip.Member) time.Duration {
 	if !present(g) || g.Meta.Incarnation == m.Incarnation {
 		delete(k.unregistered, m.Name)
@@ -229,11 +229,11 @@ func (k *Keeper) unregisteredFor(now time.Time, m *metadata.Member, g gossip.Mem
 	return now.Sub(k.unregistered[m.Name])
 }
 
-// present reports whether a gateway is alive or suspect, and is not about to leave.
+// present reports whether a gateway is alive or suspect and is not about to leave.
 func present(m gossip.Member) bool { return m.State.Present() && !m.Meta.Leaving }
 
-// watchConflict reports when gossip shows two sites. They are never merged: each
-// has records and metadata of its own.
+// watchConflict raises a conflict when gossip shows two sites. They are never merged, because each has its
+// own records and metadata.
 func (k *Keeper) watchConflict(members []gossip.Member) {
 	why := conflictOf(k.Quorum.Site(), members)
 	if why == k.shownConflict {
@@ -242,11 +242,11 @@ func (k *Keeper) watchConflict(members []gossip.Member) {
 	k.shownConflict = why
 	if why == "" {
 		k.Quorum.conflict.Store(nil)
-		k.Logger.Info("there is one site again")
+		k.Logger.Info("the site conflict is resolved")
 		return
 	}
 	k.Quorum.conflict.Store(&why)
-	k.Logger.Error("two sites have the same site key; no gateway can join until one of them is gone", "conflict", why)
+	k.Logger.Error("two sites have the same site key; no gateway can join until one of the sites is removed", "conflict", why)
 }
 
 // conflictOf describes the sites that gossip shows. It returns "" if there is only one.
@@ -271,7 +271,7 @@ func conflictOf(site string, members []gossip.Member) string {
 	return text[2:]
 }
 
-// kindOf names the changes that the keeper proposes, for the log.
+// kindOf returns a name for a change that the keeper proposes, for use in log messages.
 func kindOf(c metadata.Change) string {
 	switch {
 	case c.Form != nil:
@@ -289,7 +289,7 @@ func kindOf(c metadata.Change) string {
 	case c.AssignDrain != nil:
 		return "assign drain"
 	case c.BeginEra != nil:
-		return "begin era"
+		return "begin generation"
 	case c.Resume != nil:
 		return "resume"
 	}

@@ -13,8 +13,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A voter gets a new card. Until it has the log again, it must not vote: the candidate may lack changes that the voter has
-// confirmed.
+// A voter's disk is replaced. It must not vote until it has the log again, because the candidate may be
+// missing changes that the voter acknowledged.
 func TestEmptyVoterDoesNotVote(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -25,7 +25,7 @@ func TestEmptyVoterDoesNotVote(t *testing.T) {
 		gone := s.nodes[leader]
 		gone.port.kill()
 		delete(s.nodes, leader)
-		s.boot(lost.name, lost.addr, t.TempDir()) // a new card
+		s.boot(lost.name, lost.addr, t.TempDir()) // a new disk
 		candidate := s.nodes[other].q
 		s.await("a candidate", func() bool {
 			r, ok := candidate.running()
@@ -39,11 +39,11 @@ func TestEmptyVoterDoesNotVote(t *testing.T) {
 		gone.crash()
 		s.boot(leader, gone.addr, gone.dir)
 		s.propose(other, putStream("y"))
-		s.await("the stream on the new card", func() bool { return s.hasStream(lost.name, "y") })
+		s.await("the stream on the new disk", func() bool { return s.hasStream(lost.name, "y") })
 	})
 }
 
-// An operator removes a gateway. Raft removes it too, and the gateway notices that, also after a restart.
+// When an operator removes a gateway, raft removes it too. The gateway finds out, even after a restart.
 func TestRemovedGateway(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -60,7 +60,7 @@ func TestRemovedGateway(t *testing.T) {
 		s.propose(gone, metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: true}})
 		s.propose(gone, metadata.Change{RemoveMember: &metadata.RemoveMember{Node: m.ID}})
 		rest := s.others(gone)
-		s.await("raft has two servers", func() bool {
+		s.await("raft to have two servers", func() bool {
 			return len(s.nodes[rest[0]].q.Servers()) == 2 && len(s.nodes[rest[1]].q.Servers()) == 2
 		})
 		s.propose(rest[0], putStream("after"))
@@ -96,7 +96,8 @@ func TestRemovalNeedsMajority(t *testing.T) {
 	})
 }
 
-// Gateways that can't reach each other may form two sites. These are not merged: the conflict is reported.
+// Gateways that cannot reach each other may form two sites. The sites are not merged, and the conflict is
+// reported.
 func TestTwoSites(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		one, two := newSite(t, 1), newSite(t, 1)
@@ -114,7 +115,7 @@ func TestTwoSites(t *testing.T) {
 			t.Errorf("got %d servers, want 1", n)
 		}
 		one.set("b", func(m *gossip.Member) { m.Meta.Formed = "" })
-		one.await("the end of the conflict", func() bool { return one.nodes["a"].q.Status().Conflict == "" })
+		one.await("the conflict to clear", func() bool { return one.nodes["a"].q.Status().Conflict == "" })
 	})
 }
 
@@ -122,7 +123,7 @@ func TestProposeWithoutASite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		s.start("a")
-		s.await("raft runs", func() bool {
+		s.await("raft to start", func() bool {
 			_, ok := s.nodes["a"].q.running()
 			return ok
 		})

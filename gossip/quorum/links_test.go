@@ -10,7 +10,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The raft leader still sends heartbeats, but the others can't connect to it, and so can't propose changes.
+// The raft leader still sends heartbeats, but the others cannot connect to it, so they cannot propose
+// changes.
 func TestLeaderThatIsCutOffIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -22,7 +23,7 @@ func TestLeaderThatIsCutOffIsReplaced(t *testing.T) {
 		}
 		report(others[0])
 		if s.term() != term {
-			t.Fatal("the report of one gateway has caused an election")
+			t.Fatal("a report from a single gateway caused an election")
 		}
 		report(others[1])
 		if s.leader() == first {
@@ -31,12 +32,12 @@ func TestLeaderThatIsCutOffIsReplaced(t *testing.T) {
 		term = s.term()
 		time.Sleep(time.Minute)
 		if s.term() != term {
-			t.Errorf("the term has risen from %d to %d, want no more elections", term, s.term())
+			t.Errorf("the term rose from %d to %d, want no more elections", term, s.term())
 		}
 	})
 }
 
-// A round trip takes twice as long as raft's lease, and as its timeout for elections.
+// The round-trip time is twice as long as raft's lease and election timeout.
 func TestDistantVotersKeepTheirLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newSite(t, 3)
@@ -52,12 +53,13 @@ func TestDistantVotersKeepTheirLeader(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.propose("b", putStream("s"))
 		if s.term() != term {
-			t.Errorf("the term has risen from %d to %d, want no more elections", term, s.term())
+			t.Errorf("the term rose from %d to %d, want no more elections", term, s.term())
 		}
 	})
 }
 
-// A gateway gets leaders back only when no other one has failed to reach it for RebalanceAfter.
+// Leadership moves back to a gateway only after no other gateway has reported it unreachable for
+// RebalanceAfter.
 func TestReportedGatewayIsNotSteady(t *testing.T) {
 	k := Keeper{unreached: map[string]time.Time{"a": time.Now()}}
 	img := metadata.NewImage()
@@ -68,7 +70,7 @@ func TestReportedGatewayIsNotSteady(t *testing.T) {
 	}
 }
 
-// A gateway whose journal has stopped gets no leaderships back.
+// Leadership does not move back to a gateway whose journal has failed.
 func TestLatchedGatewayHasFailingDisk(t *testing.T) {
 	img := metadata.NewImage()
 	img.Members[1] = metadata.Member{ID: 1, Name: "a"}

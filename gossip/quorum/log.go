@@ -9,10 +9,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// raftLog writes the raft library's messages to the log.
+// raftLog forwards the raft library's log messages to a slog.Logger.
 type raftLog struct {
 	to      *slog.Logger
-	limiter *retry.LogLimiter // by message: a gateway that is away for a week must not fill the flash with failed heartbeats
+	limiter *retry.LogLimiter // keyed by message, so that a peer that is down for a week does not fill the disk with failed heartbeats
 }
 
 func newRaftLog(to *slog.Logger) hclog.Logger {
@@ -21,8 +21,8 @@ func newRaftLog(to *slog.Logger) hclog.Logger {
 	return l
 }
 
-// Accept implements hclog.SinkAdapter. It lowers the levels: raft's errors are
-// mostly about peers that are away, which gossip reports already.
+// Accept implements hclog.SinkAdapter. It lowers the level of each message, because raft's errors are mostly
+// about unreachable peers, which gossip already reports.
 func (l *raftLog) Accept(_ string, level hclog.Level, msg string, args ...any) {
 	switch level {
 	case hclog.Error:

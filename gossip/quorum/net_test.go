@@ -14,17 +14,17 @@ import (
 	"time"
 )
 
-// network is an in-memory network with any text as an address. Gateways can be disconnected, and can move to other
-// addresses.
+// network is an in-memory network on which any string is an address. Gateways can be disconnected and can
+// change their addresses.
 type network struct {
 	mu       sync.Mutex           // also guards the ports' fields
 	ports    map[string]*fakePort // by address
 	cut      map[string]bool      // by gateway
 	silenced map[string]bool      // by gateway
 
-	delay time.Duration // of each write; set before the first gateway starts
+	delay time.Duration // added to each write; set before the first gateway starts
 
-	writes atomic.Int64 // sent messages, answers included
+	writes atomic.Int64 // messages sent, including responses
 }
 
 func newNetwork() *network {
@@ -45,7 +45,7 @@ func (n *network) dropsData(a, b string) bool {
 	return n.silenced[a] || n.silenced[b]
 }
 
-// isolate closes the connections of a gateway and refuses new ones, or connects it again.
+// isolate closes a gateway's connections and refuses new ones, or reconnects the gateway if cut is false.
 func (n *network) isolate(name string, cut bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -112,7 +112,7 @@ func (c *fakeConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// ConnectionState has the peer's name for port.PeerName.
+// ConnectionState returns a state that carries the peer's name, for transport.PeerName.
 func (c *fakeConn) ConnectionState() tls.ConnectionState {
 	chain := []*x509.Certificate{{DNSNames: []string{c.peer}}}
 	return tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}
@@ -123,7 +123,7 @@ func (n *network) listen(t testing.TB, name, addr string) *fakePort {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.ports[addr] != nil {
-		t.Fatalf("%s listens at %s already", n.ports[addr].name, addr)
+		t.Fatalf("%s is already listening on %s", n.ports[addr].name, addr)
 	}
 	p := &fakePort{net: n, name: name, addr: addr, listeners: map[string]*fakeListener{}, conns: map[*fakeConn]struct{}{}}
 	n.ports[addr] = p
@@ -167,8 +167,8 @@ func (p *fakePort) Dial(ctx context.Context, addr, protocol string) (net.Conn, e
 	return nil, fmt.Errorf("dial %s: %w", addr, err)
 }
 
-// connect returns both ends of a new connection, and the listener for its far end. All are nil if the address can't be
-// reached.
+// connect returns both ends of a new connection and the listener at the remote end. All results are nil if
+// the address is unreachable.
 func (p *fakePort) connect(addr, protocol string) (here, there *fakeConn, at *fakeListener) {
 	n := p.net
 	n.mu.Lock()

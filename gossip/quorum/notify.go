@@ -10,14 +10,13 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// notifier sends the raft leader's commit index to the followers at once. Raft itself
-// sends it with its next message, which on a quiet site follows only after
-// Profile.Commit. A shorter Profile.Commit would cost more CPU than everything else
-// on an idle gateway.
+// notifier sends the raft leader's commit index to the followers as soon as it advances. Raft only piggybacks
+// the index on its next message, which on a quiet site is not sent until Profile.Commit has passed. A shorter
+// Profile.Commit would use more CPU than everything else on an idle gateway combined.
 //
-// The message is the same as raft's: an AppendEntries without entries. A follower that
-// does not have the committed entry yet refuses it, and gets it again a moment later. If
-// the message is lost, raft's next one does the same.
+// The message is the one that raft would send: an AppendEntries with no entries. A follower that does not
+// have the committed entry yet rejects it, and it is resent shortly afterward. If the message is lost, raft's
+// next message has the same effect.
 type notifier struct {
 	q     *Quorum
 	event chan struct{}
@@ -33,7 +32,7 @@ func newNotifier(q *Quorum) *notifier {
 	return &notifier{q: q, event: make(chan struct{}, 1), busy: map[string]bool{}}
 }
 
-// committed notes an entry that was applied here. It does not block.
+// committed records that an entry was applied locally. It does not block.
 func (n *notifier) committed(l *raft.Log) {
 	n.mu.Lock()
 	n.last = entryID{l.Index, l.Term}
@@ -41,7 +40,7 @@ func (n *notifier) committed(l *raft.Log) {
 	retry.Wake(n.event)
 }
 
-// run starts notify for each follower after each commit, until ctx ends.
+// run starts notify for every follower after each commit, until ctx is canceled.
 func (n *notifier) run(ctx context.Context) {
 	for {
 		select {
@@ -66,13 +65,13 @@ func (n *notifier) begin(name string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.busy[name] {
-		return false // notify is running, and sends the latest entry before it ends
+		return false // notify is already running and will send the latest entry before it returns
 	}
 	n.busy[name] = true
 	return true
 }
 
-// notify sends the commit index to a follower, until it has sent the latest one.
+// notify sends the commit index to a follower, repeating until it has sent the latest one.
 func (n *notifier) notify(to Server) {
 	refusals := 0
 	for sent := (entryID{}); ; {
@@ -94,7 +93,7 @@ func (n *notifier) notify(to Server) {
 		err := trans.AppendEntries(id, addr, &request, &response)
 		switch {
 		case err != nil:
-			next = n.latest() // no retry: raft's own messages have the commit index
+			next = n.latest() // do not retry; raft's own messages also carry the commit index
 		case !response.Success && refusals < notifyAgainMax && n.pause(notifyAgain<<refusals):
 			refusals++
 			continue
@@ -103,14 +102,14 @@ func (n *notifier) notify(to Server) {
 	}
 }
 
-// After a refusal the message is repeated, first after notifyAgain, then after twice
-// that time, and so on, up to notifyAgainMax times.
+// A rejected message is resent up to notifyAgainMax times. The backoff starts at notifyAgain and doubles each
+// time.
 const (
 	notifyAgain    = 2 * time.Millisecond
 	notifyAgainMax = 8
 )
 
-// pause waits. It returns false if this gateway stops meanwhile.
+// pause sleeps for d. It returns false if this gateway shuts down in the meantime.
 func (n *notifier) pause(d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -126,8 +125,8 @@ func (n *notifier) latest() entryID {
 	return n.last
 }
 
-// leads reports whether this gateway is the raft leader in a term. The state has to
-// be read before the term: the term only rises, and never while this gateway leads.
+// leads reports whether this gateway is the raft leader in the given term. The state must be read before the
+// term, because the term only increases and never does so while this gateway is the leader.
 func (n *notifier) leads(term uint64) bool {
 	return n.q.raft.State() == raft.Leader && n.q.raft.CurrentTerm() == term
 }

@@ -12,18 +12,17 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// promise binds a gateway without a site to the site that an inviter is about to
-// form. It is durable before the invitation is answered. So two sites that form at
-// the same time never have a gateway in common.
+// promise commits a gateway that has no site to the site that an inviter is about to form. It is persisted
+// before the gateway responds to the invitation, so two sites that form concurrently never share a gateway.
 type promise struct {
 	Inviter string   `msgpack:"by"`
 	Members []string `msgpack:"with"`
-	// Agreed are the members that have given this promise already. They will not
-	// invite others any more, so an earlier promise to one of them is void.
+	// Agreed lists the members that have already made this promise. They will not send invitations of their
+	// own anymore, so an earlier promise to one of them is void.
 	Agreed []string `msgpack:"agreed,omitempty"`
 }
 
-// promiseKeeper holds the promise of this gateway.
+// promiseKeeper holds the promise that this gateway has made.
 type promiseKeeper struct {
 	mu    sync.Mutex
 	store *store
@@ -46,7 +45,7 @@ func (k *promiseKeeper) load(s *store) error {
 	return nil
 }
 
-// give stores the promise p. It fails if an earlier promise to another inviter is valid.
+// give persists p. It fails if an earlier promise to a different inviter is still valid.
 func (k *promiseKeeper) give(p *promise) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -70,19 +69,19 @@ func (k *promiseKeeper) give(p *promise) error {
 	return nil
 }
 
-// errPromised says that a gateway can form a site only with these members.
+// errPromised returns the error for a gateway that can form a site only with the given members.
 func errPromised(members []string) error {
 	return fmt.Errorf("it has promised to form a site with %s: start these gateways, or stop this one and run `cistern site remove` without a name", strings.Join(members, ", "))
 }
 
-// includes reports whether this gateway has promised to form a site with another one.
+// includes reports whether this gateway has promised to form a site with the named gateway.
 func (k *promiseKeeper) includes(name string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.given != nil && slices.Contains(k.given.Members, name)
 }
 
-// accept answers an invitation.
+// accept handles an invitation. It returns an error if this gateway declines.
 func (q *Quorum) accept(p *promise) error {
 	switch {
 	case p == nil || p.Inviter == "" || len(p.Members) > metadata.MembersMax:
@@ -90,7 +89,7 @@ func (q *Quorum) accept(p *promise) error {
 	case !slices.Contains(p.Members, q.c.Name):
 		return fmt.Errorf("this is %s, which is not invited", q.c.Name)
 	case q.Bootstrapped():
-		return errors.New("this gateway belongs to a site already")
+		return errors.New("this gateway already belongs to a site")
 	}
 	return q.promise.give(p)
 }

@@ -11,13 +11,16 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Propose proposes a change to the site, through the raft leader if that is another
-// gateway. If the controller refuses the change, Result.Err returns the reason.
+// Propose proposes a change to the site's metadata, forwarding it to the raft leader if that is another
+// gateway. If the controller rejects the change, the error is nil and Result.Err returns the reason. The
+// local image may not reflect the change yet when Propose returns; Result.Index is the index that the image
+// has to reach.
 //
-// After ErrUnknownOutcome the change may have been made. After every other error it was
-// certainly not made. Propose retries until ctx ends, except after ErrUnknownOutcome.
-//
-// This gateway's image may get the change later; see WaitIndex.
+// Propose returns [ErrUnknownOutcome] if the change may or may not have been applied, and does not retry in
+// that case. Any other error means that the change was definitely not applied: [ErrNoLeader] if no leader
+// accepted it before ctx was done, [ErrStopped] if this gateway is shutting down, [ErrTooLarge] if its
+// encoding exceeds [ChangeBytesMax], or [metadata.ErrInvalid] if it does not have exactly one kind. Test for
+// ErrUnknownOutcome first, because it can be combined with ErrStopped.
 func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Result, error) {
 	if c.At == 0 {
 		c.At = time.Now().UnixMilli()
@@ -40,7 +43,7 @@ func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Resul
 		if !errors.Is(err, errNotLeader) {
 			return r, err
 		}
-		// There is no event for a new leader on another gateway that accepts changes, hence the pause.
+		// No event signals that a new leader on another gateway is ready to accept changes, so also poll.
 		select {
 		case <-changed:
 		case <-time.After(q.c.Profile.Heartbeat / 4):
@@ -54,7 +57,7 @@ func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Resul
 
 func noLeader(ctx context.Context) error { return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err()) }
 
-// offer proposes a change once. After errNotLeader it was not made.
+// offer makes a single attempt to propose a change. errNotLeader means that the change was not applied.
 func (q *Quorum) offer(ctx context.Context, change []byte) (metadata.Result, error) {
 	leader, self := q.Leader()
 	switch {
@@ -66,7 +69,8 @@ func (q *Quorum) offer(ctx context.Context, change []byte) (metadata.Result, err
 	return q.client.propose(ctx, leader, change)
 }
 
-// applyHere makes a proposed change if this gateway is the raft leader, and its era has begun.
+// applyHere applies a proposed change if this gateway is the raft leader and has begun its cluster
+// generation.
 func (q *Quorum) applyHere(ctx context.Context, change []byte) (metadata.Result, error) {
 	if q.awaitsEra() {
 		return metadata.Result{}, errNotLeader
@@ -74,11 +78,11 @@ func (q *Quorum) applyHere(ctx context.Context, change []byte) (metadata.Result,
 	return q.apply(ctx, change)
 }
 
-// apply makes a change if this gateway is the raft leader.
+// apply appends a change to the raft log and waits for the result, if this gateway is the raft leader.
 func (q *Quorum) apply(ctx context.Context, change []byte) (metadata.Result, error) {
 	var none metadata.Result
 	if q.machine.behind.Load() != nil {
-		return none, errNotLeader // this gateway can't apply the change, so it has no result
+		return none, errNotLeader // this gateway cannot apply the change, so it would have no result to return
 	}
 	select {
 	case q.proposals <- struct{}{}:
@@ -89,8 +93,8 @@ func (q *Quorum) apply(ctx context.Context, change []byte) (metadata.Result, err
 	}
 	f := q.raft.Apply(change, q.c.Profile.RPC)
 	done := make(chan error, 1)
-	// This goroutine ends at the latest when the leader loses its majority. After
-	// raft's shutdown it may never end; see await.
+	// This goroutine exits no later than when the leader loses its majority. If raft is shut down first, it
+	// may never exit; see await.
 	go func() {
 		done <- f.Error()
 		<-q.proposals

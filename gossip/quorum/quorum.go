@@ -16,8 +16,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Quorum is one gateway's member of the site's raft cluster. All methods may be
-// called from any goroutine.
+// Quorum is one gateway's member of the site's raft cluster. It is safe for concurrent use.
 type Quorum struct {
 	c        Config
 	store    *store
@@ -27,24 +26,28 @@ type Quorum struct {
 	promise  promiseKeeper
 	restored restoreGuard
 
-	started  chan struct{} // closed when raft is set and running
-	stopped  chan struct{} // closed when Run begins to stop
-	ended    chan struct{} // closed when Run ends; raft answers no request after that
-	raft     *raft.Raft    // read it through running
+	started  chan struct{} // closed once raft is set and running
+	stopped  chan struct{} // closed when Run starts shutting down
+	ended    chan struct{} // closed when Run returns; raft responds to no requests after that
+	raft     *raft.Raft    // access through running
 	trans    *raftTransport
 	client   *client
 	notifier *notifier
 
-	proposals  chan struct{} // holds a value for each pending change
+	proposals  chan struct{} // semaphore with one element per pending change
 	suspecting atomic.Bool
 	conflict   atomic.Pointer[string]
 	forming    atomic.Pointer[string] // see Status.Forming
-	removal    atomic.Pointer[answer] // of the raft leader, if it has removed this gateway
+	removal    atomic.Pointer[answer] // the raft leader's response, if it says that this gateway was removed
 	tasks      tasks
 }
 
-// Open opens or creates the store in Config.Dir and verifies its checksums. It
-// starts no goroutine. Run closes the store.
+// Open opens or creates the store in Config.Dir and verifies its checksums. It does not start any goroutines.
+// Run closes the store.
+//
+// Open returns an error that wraps [boltfile.ErrDamaged] if the file is corrupt. It also fails if c is
+// invalid, if another process has the file open, if a newer version wrote the snapshot, or if the file system
+// returns an error.
 func Open(c Config) (*Quorum, error) {
 	if err := c.validate(); err != nil {
 		return nil, err
@@ -66,8 +69,8 @@ func Open(c Config) (*Quorum, error) {
 	return q, nil
 }
 
-// load restores the newest snapshot. So Open fails if it can't be read, and there
-// is an image before raft runs.
+// load restores the newest snapshot, so that Open fails if the snapshot is unreadable and an image is
+// available before raft starts.
 func (m *machine) load(s snapshots) error {
 	b, err := s.Get(keySite)
 	if err != nil {
@@ -87,12 +90,13 @@ func (m *machine) load(s snapshots) error {
 	return m.Restore(r)
 }
 
-// Run takes part in the quorum until ctx ends. A raft leader then transfers its
-// leadership first. When Run returns, the file is closed and the goroutines have
-// ended, except those that wait for a future that raft never completes. After
-// ErrNotEnded, raft is still running and the file is open.
+// Run participates in the quorum until ctx is canceled. If this gateway is the raft leader, it transfers
+// leadership before it stops. When Run returns, the file is closed and all goroutines have exited, except for
+// any that are waiting on a future that raft never completes.
 //
-// Run ends by itself with ErrDiverged.
+// Run returns [ErrNotEnded] if raft does not shut down in time, in which case raft is still running and the
+// file is still open. It stops without being canceled and returns [ErrDiverged] if the site's log contradicts
+// this gateway's.
 func (q *Quorum) Run(ctx context.Context) error {
 	err := q.start()
 	if err != nil {
@@ -121,7 +125,7 @@ func (q *Quorum) Run(ctx context.Context) error {
 	case err := <-ended:
 		return err
 	case <-time.After(time.Until(began.Add(stopEnd))):
-		q.c.Logger.Warn("raft did not stop in time; its goroutines remain until the process ends", "stacks", goroutines())
+		q.c.Logger.Warn("raft did not stop in time; its goroutines remain until the process exits", "stacks", goroutines())
 		if q.hasDiverged() {
 			return errors.Join(ErrDiverged, ErrNotEnded)
 		}
@@ -132,7 +136,7 @@ func (q *Quorum) Run(ctx context.Context) error {
 // end shuts raft down, waits for all goroutines and closes the store.
 func (q *Quorum) end() error {
 	stopping := q.raft.Shutdown()
-	err := q.trans.Close() // first, so that raft sends nothing more
+	err := q.trans.Close() // before waiting, so that raft sends nothing more
 	q.store.stopRetries()
 	err = errors.Join(err, stopping.Error())
 	q.client.close()
@@ -144,10 +148,10 @@ func (q *Quorum) end() error {
 	return errors.Join(err, q.store.close())
 }
 
-// stacksMax limits the text that goroutines returns, in bytes.
+// stacksMax is the maximum length in bytes of the stack dump that goroutines returns.
 const stacksMax = 32 << 10
 
-// goroutines returns the stacks of raft's and this package's goroutines, for the log.
+// goroutines returns the stack traces of raft's goroutines and this package's, for logging.
 func goroutines() string {
 	b := make([]byte, 1<<20)
 	var ours []string
@@ -212,7 +216,7 @@ func (q *Quorum) follow(ctx context.Context) {
 	}
 }
 
-// handOver transfers raft leadership to another voter, if this gateway leads.
+// handOver transfers raft leadership to another voter if this gateway is the leader.
 func (q *Quorum) handOver() {
 	if q.raft.State() == raft.Leader && len(votersOf(q.Servers())) > 1 {
 		q.awaitSuccessor(q.raft.LeadershipTransfer())
@@ -223,16 +227,16 @@ func (q *Quorum) awaitSuccessor(moved raft.Future) {
 	ctx, cancel := context.WithTimeout(context.Background(), stopHandOver)
 	defer cancel()
 	if err := q.await(ctx, func() raft.Future { return moved }); err != nil {
-		q.c.Logger.Warn("raft leadership was not handed over", "error", err)
+		q.c.Logger.Warn("failed to transfer raft leadership", "error", err)
 	}
 }
 
-// await waits for a future of raft until ctx or Run ends.
+// await waits for a raft future until ctx is done or Run returns.
 //
-// Raft 1.8 never completes some futures when it is shut down: those of changes between
-// its main loop and the state machine (runFSM), and of a leadership transfer that the main
-// loop has not begun. Others complete only when a majority can write again. So the
-// goroutine that waits is not counted in tasks.
+// Raft 1.8 never completes some futures once it is shut down: those of changes in transit between its main
+// loop and the state machine (runFSM), and that of a leadership transfer that the main loop has not started.
+// Others complete only when a majority can write again. For that reason the waiting goroutine is not tracked
+// in tasks.
 func (q *Quorum) await(ctx context.Context, start func() raft.Future) error {
 	done := make(chan error, 1)
 	go func() { done <- start().Error() }()
@@ -246,20 +250,20 @@ func (q *Quorum) await(ctx context.Context, start func() raft.Future) error {
 	}
 }
 
-// settle waits for the pending changes of this gateway and blocks new ones. Raft's shutdown
-// may lose their results (see await), and their outcome would remain unknown.
+// settle waits for this gateway's pending changes and blocks new ones. Shutting down raft could drop their
+// results (see await), which would leave their outcome unknown.
 func (q *Quorum) settle(limit time.Time) {
 	late := time.After(time.Until(limit))
 	for range cap(q.proposals) {
 		select {
-		case q.proposals <- struct{}{}: // never freed, so no change begins
+		case q.proposals <- struct{}{}: // never released, so no new change can start
 		case <-late:
 			return
 		}
 	}
 }
 
-// running returns raft, and false before Run has started it.
+// running returns the raft instance, or false if Run has not started it yet.
 func (q *Quorum) running() (*raft.Raft, bool) {
 	if !retry.IsReady(q.started) {
 		return nil, false
@@ -270,29 +274,29 @@ func (q *Quorum) running() (*raft.Raft, bool) {
 // Image returns the site's metadata as of the last change applied on this gateway.
 func (q *Quorum) Image() *metadata.Image { return q.machine.image.Load() }
 
-// Site returns the random ID of this gateway's site, "" before it belongs to one.
-// Unlike Image().Site it is known from Open on. It is announced in
-// gossip.Meta.Formed.
+// Site returns the random ID of this gateway's site, or "" if it does not belong to one yet. Unlike
+// Image().Site, it is available as soon as Open returns. It is announced in gossip.Meta.Formed.
 func (q *Quorum) Site() string { return text(q.machine.site.Load()) }
 
-// FlushTime returns the typical duration of a flush of raft.db in the last minutes.
+// FlushTime returns how long a flush of raft.db has typically taken over the last few minutes.
 func (q *Quorum) FlushTime() time.Duration { return q.store.flushes.Typical() }
 
-// FlushStalls reports whether the card stalls during flushes of raft.db, or did so in the last two minutes. See
+// FlushStalls reports whether flushes of raft.db are stalling or have stalled in the last two minutes. See
 // flushtime.Meter.Stalls.
 func (q *Quorum) FlushStalls() bool { return q.store.flushes.Stalls() }
 
-// PendingFlush returns for how long a running write to raft.db has not ended, or 0 if none runs.
+// PendingFlush returns how long the current write to raft.db has been running, or 0 if there is none.
 func (q *Quorum) PendingFlush() time.Duration { return q.store.flushes.Pending() }
 
-// stuckFlush is the FlushTime from which a disk counts as hanging.
+// stuckFlush is the FlushTime at which a disk is considered hung.
 const stuckFlush = 20 * time.Second
 
-// IsStuck reports whether the last write to raft.db has failed, or writes hang. Until one succeeds, Image falls behind.
+// IsStuck reports whether the last write to raft.db failed or writes are hanging. Image falls behind until a
+// write succeeds.
 func (q *Quorum) IsStuck() bool { return q.store.failure.Load() != nil || q.FlushTime() >= stuckFlush }
 
-// Watch returns a channel that gets a value after each new image or raft
-// leader, and a function that ends the watch.
+// Watch returns a channel that is signaled whenever the image or the raft leader changes, and a function that
+// cancels the watch.
 func (q *Quorum) Watch() (<-chan struct{}, func()) { return q.watch.Watch() }
 
 // Leader returns the name of the raft leader, or "" if it is unknown, and
@@ -318,7 +322,7 @@ func (q *Quorum) Bootstrapped() bool {
 	return last > 0 || err != nil || q.Image().Index > 0
 }
 
-// Servers returns the gateways in raft's configuration, in its order.
+// Servers returns the gateways in the raft configuration, in the order in which they are listed there.
 func (q *Quorum) Servers() []Server {
 	r, ok := q.running()
 	if !ok {
@@ -331,8 +335,8 @@ func (q *Quorum) Servers() []Server {
 	return serversOf(f.Configuration())
 }
 
-// SetAddress sets the current address of a gateway. Raft uses it at once, in place of
-// the address in its configuration.
+// SetAddress sets the current address of a gateway. Raft immediately uses it instead of the address in its
+// configuration.
 func (q *Quorum) SetAddress(name, address string) { q.book.set(name, address) }
 
 func votersOf(servers []Server) (names []string) {
@@ -344,7 +348,7 @@ func votersOf(servers []Server) (names []string) {
 	return names
 }
 
-// tasks counts the goroutines of a quorum. After wait was called, spawn starts none.
+// tasks tracks the goroutines of a Quorum. Once wait has been called, spawn starts no new ones.
 type tasks struct {
 	mu     sync.Mutex
 	closed bool

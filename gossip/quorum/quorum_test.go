@@ -68,7 +68,7 @@ func TestLeaderCrash(t *testing.T) {
 			s.await("the fence at "+name, func() bool { m, _ := s.nodes[name].q.Image().Member(old); return m.Fenced })
 		}
 		s.boot(old, dead.addr, dead.dir)
-		s.await("the former leader to return", func() bool {
+		s.await("the previous leader to return", func() bool {
 			m, _ := s.nodes[old].q.Image().Member(old)
 			return s.hasStream(old, "after") && !m.Fenced
 		})
@@ -94,7 +94,7 @@ func TestRestartOfAll(t *testing.T) {
 	})
 }
 
-// Followers apply a change at once, and not only with the next heartbeat.
+// Followers apply a change immediately rather than on the next heartbeat.
 func TestFollowersApplyAtOnce(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -146,7 +146,7 @@ func TestNewGatewayGetsSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 		if first, _ := q.store.FirstIndex(); first < 20 {
-			t.Fatalf("the log begins at %d, want 20 or more, so that the follower needs a snapshot", first)
+			t.Fatalf("the log starts at %d, want 20 or more, so that the follower needs a snapshot", first)
 		}
 		s.start("b")
 		s.formed("a", "b")
@@ -155,7 +155,7 @@ func TestNewGatewayGetsSnapshot(t *testing.T) {
 		old := s.nodes["b"]
 		old.stop()
 		s.boot("b", old.addr, old.dir)
-		s.await("the image of b's snapshot", func() bool { return len(s.nodes["b"].q.Image().Streams) == 30 })
+		s.await("the image from b's snapshot", func() bool { return len(s.nodes["b"].q.Image().Streams) == 30 })
 	})
 }
 
@@ -189,7 +189,7 @@ func addressesSwap(t *testing.T) {
 	})
 }
 
-// A stop waits until all changes are applied. Otherwise raft would never return their results.
+// Shutdown waits until all changes are applied. Otherwise raft would never return their results.
 func TestStopWaitsForChanges(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newSite(t, 1)
@@ -205,12 +205,12 @@ func TestStopWaitsForChanges(t *testing.T) {
 		n := s.nodes["a"]
 		s.await("the registration", func() bool { m, ok := n.q.Image().Member("a"); return ok && m.Incarnation > 0 })
 		slow.Store(true)
-		const changes = 30 // one after the other, so that raft does not merge them
+		const changes = 30 // proposed one at a time so that raft does not batch them
 		var proposing sync.WaitGroup
 		for i := range changes {
 			before := n.q.raft.LastIndex()
 			proposing.Go(func() { n.q.Propose(context.Background(), putStream(fmt.Sprintf("s%d", i))) })
-			s.await("the change is in the log", func() bool { return n.q.raft.LastIndex() > before })
+			s.await("the change to reach the log", func() bool { return n.q.raft.LastIndex() > before })
 		}
 		stopped := make(chan struct{})
 		go func() { n.stop(); close(stopped) }()
@@ -226,7 +226,8 @@ func TestStopWaitsForChanges(t *testing.T) {
 	})
 }
 
-// A task never ends. The stop gives up after stopEnd: committed changes are on flash, and the process is about to end.
+// If a task never exits, shutdown gives up after stopEnd. Committed changes are on disk, and the process is
+// about to exit anyway.
 func TestStopTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a")

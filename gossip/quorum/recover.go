@@ -17,23 +17,25 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Report is the state of a site according to the flash of one gateway.
+// Report is the state of a site as recorded on one gateway's disk.
 type Report struct {
 	Site     string
-	LogIndex uint64 // of the last entry in the raft log
+	LogIndex uint64 // index of the last entry in the raft log
 	Term     uint64
 	Servers  []Server // raft's configuration
 	Members  []metadata.Member
 	Image    *metadata.Image
-	NewSite  string // the site's ID after Recover, "" before
-	// Promised are the gateways with which this one has promised to form a site; see promise. Without a site, Forget ends
-	// the promise.
+	NewSite  string // the new site ID; set only by Recover
+	// Promised lists the gateways with which this one has promised to form a site. If the site was never
+	// formed, Forget releases the gateway from the promise.
 	Promised []string
 }
 
-// Inspect reads raft.db of a gateway that is not running, and changes nothing. The
-// site may have committed later changes that this gateway does not have, and the
-// last entries in its log may never have been committed.
+// Inspect reads the raft.db of a stopped gateway without modifying it. The site may have committed later
+// changes that this gateway does not have, and the last entries in its log may never have been committed.
+//
+// Inspect returns an error that wraps [os.ErrNotExist] if there is no such file and [boltfile.ErrDamaged] if
+// it is corrupt. It also fails if another process has the file open or a newer version wrote it.
 func Inspect(dir string) (Report, error) {
 	if _, err := os.Stat(filepath.Join(dir, FileName)); err != nil {
 		return Report{}, fmt.Errorf("inspect: %w", err)
@@ -43,7 +45,7 @@ func Inspect(dir string) (Report, error) {
 		return Report{}, err
 	}
 	var r Report
-	err = boltfile.Guard(func() (err error) { // raft panics on a configuration it can't read
+	err = boltfile.Guard(func() (err error) { // raft panics on a configuration that it cannot decode
 		r, err = inspect(s)
 		return err
 	})
@@ -97,7 +99,7 @@ func inspect(s *store) (Report, error) {
 	return r, nil
 }
 
-// Lost returns the partitions without an in-sync or eligible replica among the survivors. They
+// Lost returns the partitions that have no in-sync or eligible replica among the survivors. These partitions
 // need an unclean election.
 func (r *Report) Lost(survivors []string) (lost []metadata.PartitionID) {
 	alive := func(n metadata.NodeID) bool { return slices.Contains(survivors, r.Image.Members[n].Name) }
@@ -116,20 +118,22 @@ func (r *Report) Lost(survivors []string) (lost []metadata.PartitionID) {
 	return lost
 }
 
-// Recover makes one gateway the only voter of its site, after the site has lost its
-// majority for good. The gateway must not be running. All entries in its log count as
-// committed.
+// Recover makes one gateway the only voter of a site that has permanently lost its majority. The gateway must
+// be stopped. All entries in its log are treated as committed.
 //
-// The site gets a new ID. So other gateways that come back are recognised as members
-// of the old site and can't continue with the old metadata. They join the new site
-// after Forget, and keep their records.
+// The site gets a new ID, so any other gateway that comes back is recognized as a member of the old site and
+// cannot continue with the old metadata. After Forget, such a gateway joins the new site and keeps its
+// records.
+//
+// Recover returns the same errors as [Inspect]. It also fails if the gateway does not belong to a site or
+// raft.db cannot be written.
 func Recover(dir string, self Server) (Report, error) {
 	before, err := Inspect(dir)
 	if err != nil {
 		return before, err
 	}
 	if before.LogIndex == 0 {
-		return before, fmt.Errorf("recover %s: this gateway is part of no site", dir)
+		return before, fmt.Errorf("recover %s: this gateway does not belong to a site", dir)
 	}
 	s, err := openStore(dir)
 	if err != nil {
@@ -150,11 +154,11 @@ func Recover(dir string, self Server) (Report, error) {
 	return before, errors.Join(err, s.close())
 }
 
-// recovering is a machine whose snapshots have a new site ID and higher epochs.
+// recovering is a state machine whose snapshots carry a new site ID and higher epochs.
 type recovering struct {
 	*machine
 	site string
-	name string // of the gateway
+	name string // the surviving gateway
 }
 
 // Snapshot implements raft.FSM.
@@ -164,15 +168,15 @@ func (r *recovering) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	img := r.machine.image.Load().Clone()
 	img.Site = r.site
-	if len(img.Members) > 2 { // the others were a majority, and may have acknowledged records that these metadata know nothing of
+	if len(img.Members) > 2 { // the others were a majority and may have acknowledged records that this metadata does not reflect
 		img.Losses = append(slices.Clip(img.Losses), metadata.Loss{Cause: metadata.LossRecovered, Gateway: r.name})
 		img.Losses = img.Losses[max(0, len(img.Losses)-metadata.MaxLosses):]
 	}
 	for name, st := range img.Streams {
 		st = st.Clone()
 		for i := range st.Partitions {
-			// The lost majority may have used higher epochs than those known here. The
-			// recovered site must not assign them again, for other records.
+			// The lost majority may have used higher epochs than this gateway knows of. The recovered site
+			// must not reuse them for different records.
 			st.Partitions[i].LeaderEpoch += metadata.EpochGap
 			st.Partitions[i].PartitionEpoch += metadata.EpochGap
 		}
@@ -181,8 +185,10 @@ func (r *recovering) Snapshot() (raft.FSMSnapshot, error) {
 	return imageSnapshot{img}, nil
 }
 
-// Forget makes a gateway that is not running leave its site. It then joins a site
-// like a new gateway. Its records are not touched.
+// Forget removes a stopped gateway from its site by deleting raft.db, even if the file is corrupt. The
+// gateway then joins a site as if it were new. Its records are not touched.
+//
+// Forget fails if another process has the file open. Other errors come from the file system.
 func Forget(dir string) error {
 	path := filepath.Join(dir, FileName)
 	s, err := openStore(dir) // fails if another process has the file open

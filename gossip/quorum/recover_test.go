@@ -49,7 +49,7 @@ func TestRecover(t *testing.T) {
 			t.Errorf("got %+v, want the new site ID %s, 3 members and the stream \"kept\"", img, r.NewSite)
 		}
 
-		// A gateway of the old site returns. It can join only after Forget.
+		// A gateway from the old site comes back. It can join only after Forget.
 		s.boot("b", old["b"].addr, old["b"].dir)
 		s.await("the conflict", func() bool { return s.nodes["a"].q.Status().Conflict != "" && s.nodes["b"].q.Status().Conflict != "" })
 		s.nodes["b"].crash()

@@ -11,26 +11,26 @@ import (
 	"cistern/gossip"
 )
 
-// removedInterval is the interval at which a gateway without a raft leader checks whether
-// it was removed from the site.
+// removedInterval is how often a gateway that has no raft leader checks whether it was removed from the site.
 const removedInterval = keeperTick
 
 // Removed reports whether this gateway was removed from its site, according to the
 // raft leader.
 //
-// Raft does not notify a gateway that was absent when it was removed: the leader sends
-// messages only to its servers, and the voters ignore candidates that are not servers. The
-// gateway can't distinguish this from a site without a majority. So it sends requests to the others.
+// Raft does not notify a gateway that was offline when it was removed: the leader sends messages only to the
+// servers in its configuration, and voters ignore candidates that are not in it. To the removed gateway this
+// looks just like a site without a majority, so it has to ask the other gateways.
 func (q *Quorum) Removed() bool { return q.removal.Load() != nil }
 
-// RemovedCleanly is Removed for a site that has all confirmed records without this gateway.
+// RemovedCleanly reports whether this gateway was removed and the site has all acknowledged records without
+// it.
 func (q *Quorum) RemovedCleanly() bool {
 	a := q.removal.Load()
 	return a != nil && a.Complete
 }
 
-// checkRemoved checks whether this gateway was removed from its site, if it knows no raft
-// leader. It sends a request to the other gateways of the site.
+// checkRemoved asks the other gateways of the site whether this gateway was removed. It does so only while no
+// raft leader is known.
 func (k *Keeper) checkRemoved(ctx context.Context, members []gossip.Member, leader string) {
 	q := k.Quorum
 	if leader != "" {
@@ -54,7 +54,7 @@ func (k *Keeper) checkRemoved(ctx context.Context, members []gossip.Member, lead
 			a, err := q.client.call(ctx, m.Name, request{Kind: kindStatus, Index: known.index, Term: known.term})
 			switch {
 			case err != nil || a.Status != statusOK || a.Site != site:
-			case a.Diverged: // the site was restored from a time before this gateway joined
+			case a.Diverged: // the site was restored to a point before this gateway joined
 				q.diverge(fmt.Errorf("%w: its leader knows neither this gateway nor entry %d of term %d", ErrDiverged, known.index, known.term))
 			case a.Removed:
 				q.removal.Store(&a)
@@ -65,9 +65,9 @@ func (k *Keeper) checkRemoved(ctx context.Context, members []gossip.Member, lead
 	wg.Wait()
 }
 
-// hasRemoved reports whether a gateway was removed from this site. Only the raft
-// leader knows it, because images of followers may be old. A gateway in raft's
-// configuration may not have registered yet, and does not count as removed.
+// hasRemoved reports whether the named gateway was removed from this site. Only the raft leader can tell,
+// because a follower's image may be stale. A gateway that is in the raft configuration may just not have
+// registered yet, so it is not considered removed.
 func (q *Quorum) hasRemoved(name string) bool {
 	if _, self := q.Leader(); !self || q.machine.behind.Load() != nil {
 		return false
@@ -79,20 +79,22 @@ func (q *Quorum) hasRemoved(name string) bool {
 	return !slices.ContainsFunc(q.Servers(), func(s Server) bool { return s.Name == name })
 }
 
-// lastCommitted returns the last entry that counts as committed here. After a start, raft does not know which are. Then it
-// is the first entry of the last term, which each leader commits at once.
+// lastCommitted returns the last entry that this gateway regards as committed. Right after a restart raft
+// does not know the commit index, so lastCommitted falls back to the first entry of the last term, which
+// every leader commits immediately.
 func (q *Quorum) lastCommitted() entryID {
 	applied, last := q.raft.AppliedIndex(), q.raft.LastIndex()
 	termOf := func(index uint64) uint64 {
-		term, _ := q.store.termOf(index) // 0 if it can't be read
+		term, _ := q.store.termOf(index) // 0 if unreadable
 		return term
 	}
 	index := applied + uint64(sort.Search(int(last-applied), func(i int) bool { return termOf(applied+uint64(i)) == termOf(last) }))
 	return entryID{index, termOf(index)}
 }
 
-// lacks reports whether this raft leader's log certainly lacks an entry. Entries in a snapshot can't be compared.
+// lacks reports whether e is definitely missing from this raft leader's log. Entries that were compacted into
+// a snapshot cannot be compared.
 func (q *Quorum) lacks(e entryID) bool {
-	term, _ := q.store.termOf(e.index) // 0 if it can't be read
+	term, _ := q.store.termOf(e.index) // 0 if unreadable
 	return e.term > 0 && (e.index > q.raft.LastIndex() || term > 0 && term != e.term)
 }

@@ -16,44 +16,45 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// ErrDiverged means that the site's log contradicts entries that this gateway has applied: one of the two
-// was restored from an older image of its card. The gateway has dropped its log. After a restart it gets
-// everything from the raft leader, like a gateway with a new card.
-var ErrDiverged = errors.New("the site has agreed on other changes than this gateway has applied")
+// ErrDiverged means that the site's log contradicts entries that this gateway has applied, because one side
+// was restored from an older disk image. The gateway has deleted its log. After a restart it gets everything
+// from the raft leader, just like a gateway with a new disk.
+var ErrDiverged = errors.New("the changes that the site committed differ from those that this gateway applied")
 
-// eraTerms is the number of raft terms in an era. A site has fewer elections than half of that between the day
-// when the image of a card is taken and the day when it is restored.
+// eraTerms is the number of raft terms in a cluster generation. A site is assumed to hold fewer than half
+// that many elections between the time a disk image is taken and the time it is restored.
 const eraTerms = 1 << 16
 
-// erasMax is the last era that raises the epochs of partitions, which have 31 bits. It leaves at least 99 million
-// for ordinary elections.
+// erasMax is the last cluster generation that raises the partitions' epochs, which are 31 bits wide. It
+// leaves at least 99 million epochs for ordinary elections.
 const erasMax = 25_000
 
 const (
-	longestFirst = 10 * time.Second       // after a start, only a candidate with the longest log in reach gets a vote
-	queryTimeout = 300 * time.Millisecond // for the answers of other gateways
+	longestFirst = 10 * time.Second       // for this long after startup, vote only for a candidate with the longest reachable log
+	queryTimeout = 300 * time.Millisecond // for responses from other gateways
 )
 
-// restoreGuard tracks whether the log, term and vote of this gateway are known to be its latest ones.
-// After a start they may be older, because a card may have been restored from an image without a trace.
-// Such a gateway may have voted in terms that it does not know, and confirmed entries that it does not have.
+// restoreGuard tracks whether this gateway's log, term and vote are known to be current. After a restart they
+// may be stale, because restoring a disk from an image leaves no trace. A restored gateway may have voted in
+// terms that it does not remember and acknowledged entries that it no longer has.
 type restoreGuard struct {
 	began time.Time
-	// firstTerm is the first term in which this gateway has certainly not voted. 0: any term is safe, because
-	// the log was found equal to a raft leader's, or is empty.
+	// firstTerm is the first term in which this gateway has definitely not voted. Zero means that any term is
+	// safe, because the log is empty or was found to match a raft leader's.
 	firstTerm atomic.Uint64
-	// spread is added to firstTerm for a candidate that has to begin the era. Restored gateways may begin an era that a newer
-	// copy has seen already. With the same terms, raft would take different entries for equal.
+	// spread is a random offset that is added to firstTerm for a candidate that has to begin the generation.
+	// Restored gateways may begin a generation that a newer copy has already been through. If they used the
+	// same terms, raft would mistake different entries for the same one.
 	spread uint64
 
-	longest  atomic.Pointer[ballot] // the last candidate that had the longest log in reach
-	standing atomic.Bool            // a goroutine of mayStand is running
+	longest  atomic.Pointer[ballot] // the last candidate found to have the longest reachable log
+	standing atomic.Bool            // whether a goroutine started by mayStand is running
 
 	once     sync.Once
-	diverged chan struct{} // closed with the first ErrDiverged
+	diverged chan struct{} // closed on the first ErrDiverged
 }
 
-// begin reads the state from the store. It is called before raft runs.
+// begin loads the state from the store. It is called before raft starts.
 func (r *restoreGuard) begin(s *store) error {
 	r.began, r.spread = time.Now(), rand.Uint64N(eraTerms/2)
 	last, err := s.LastIndex()
@@ -65,16 +66,16 @@ func (r *restoreGuard) begin(s *store) error {
 	return errors.Join(err, listErr, termErr)
 }
 
-// ballot is a request for a vote.
+// ballot is a vote request.
 type ballot struct {
 	candidate string
 	term      uint64
-	last      entryID // in the candidate's log
-	pre       bool    // a pre-vote
+	last      entryID // last entry in the candidate's log
+	pre       bool    // whether this is a pre-vote (Raft thesis, section 9.6)
 }
 
-// mayVote implements rpcFilter. With an empty log, this gateway votes only for gateways with which it has
-// promised to form a site.
+// mayVote implements rpcFilter. While its log is empty, this gateway votes only for gateways with which it
+// has promised to form a site.
 func (q *Quorum) mayVote(b ballot) (yes bool, term uint64) {
 	first := q.restored.firstTerm.Load()
 	switch {
@@ -88,9 +89,9 @@ func (q *Quorum) mayVote(b ballot) (yes bool, term uint64) {
 	return time.Since(q.restored.began) > longestFirst || q.hasLongest(b), 0
 }
 
-// hasLongest reports whether no voter in reach has a longer log than the candidate. So if all gateways of a
-// site were restored, the one with the newest image leads. A voter that does not answer delays the vote by
-// queryTimeout, once for each candidate.
+// hasLongest reports whether no reachable voter has a longer log than the candidate. This ensures that if all
+// gateways of a site were restored, the one with the newest disk image becomes the leader. An unresponsive
+// voter delays the vote by queryTimeout, once per candidate.
 func (q *Quorum) hasLongest(b ballot) bool {
 	if known := q.restored.longest.Load(); !b.pre && known != nil && known.candidate == b.candidate && known.last == b.last {
 		return true
@@ -103,12 +104,13 @@ func (q *Quorum) hasLongest(b ballot) bool {
 	return true
 }
 
-// isBefore compares the ends of two logs like raft: by term, then by index.
+// isBefore compares the last entries of two logs the way raft does: by term, then by index.
 func (e entryID) isBefore(o entryID) bool {
 	return e.term < o.term || e.term == o.term && e.index < o.index
 }
 
-// queryAll returns the answers of the gateways in reach that have a log of this site.
+// queryAll requests the status of the named gateways. It returns the responses of those that are reachable
+// and have a log of this site.
 func (q *Quorum) queryAll(names []string) (answers []answer) {
 	timeout := queryTimeout
 	if r, ok := q.running(); ok { // see Keeper.adaptTimeouts
@@ -130,13 +132,14 @@ func (q *Quorum) queryAll(names []string) (answers []answer) {
 	return slices.DeleteFunc(all, func(a answer) bool { return a.Last == 0 })
 }
 
-// compareEntries returns ErrDiverged if a raft leader's entries contradict those applied here.
+// compareEntries returns ErrDiverged if a raft leader's entries contradict those that this gateway has
+// applied.
 func (q *Quorum) compareEntries(a *raft.AppendEntriesRequest) error {
 	if a.Term < q.raft.CurrentTerm() {
 		return q.compareFormer(a.Term, a.LeaderCommitIndex)
 	}
 	if leader := string(a.ID); q.hasBegunOtherSite(leader) {
-		return fmt.Errorf("%w: this gateway began to form a site without %s, the leader", ErrDiverged, leader)
+		return fmt.Errorf("%w: this gateway started forming a site that does not include the leader %s", ErrDiverged, leader)
 	}
 	if a.PrevLogEntry == 0 {
 		return nil // a heartbeat, or the very first entry
@@ -154,8 +157,9 @@ func (q *Quorum) compareEntries(a *raft.AppendEntriesRequest) error {
 	return err
 }
 
-// hasBegunOtherSite reports whether the log that this gateway started with is of a site that was never formed, and that the leader
-// was no part of. The first entry of every site has term 1, so raft would keep it, and with it the wrong voters.
+// hasBegunOtherSite reports whether the log that this gateway started with belongs to a site that was never
+// formed and did not include the leader. The first entry of every site has term 1, so raft would keep that
+// entry, and with it the wrong set of voters.
 func (q *Quorum) hasBegunOtherSite(leader string) bool {
 	if q.restored.firstTerm.Load() == 0 || q.Site() != "" {
 		return false
@@ -163,8 +167,9 @@ func (q *Quorum) hasBegunOtherSite(leader string) bool {
 	return !slices.ContainsFunc(q.Servers(), func(s Server) bool { return s.Name == leader })
 }
 
-// compareFormer checks a raft leader of an earlier term, which raft refuses. Entries of later terms always follow the ones that
-// it has committed. Otherwise restored gateways have continued without this one, which must not replace their leader.
+// compareFormer checks a request from the leader of an earlier term, which raft will reject. Entries of later
+// terms should always come after the ones that this leader committed. If they do not, restored gateways have
+// carried on without this one, and it must not depose their leader.
 func (q *Quorum) compareFormer(term, committed uint64) error {
 	index := min(committed, q.raft.LastIndex())
 	here, err := q.store.termOf(index)
@@ -174,8 +179,8 @@ func (q *Quorum) compareFormer(term, committed uint64) error {
 	return err
 }
 
-// agrees reports whether this gateway has the same entry as a raft leader. It returns ErrDiverged if another
-// entry was applied in its place.
+// agrees reports whether this gateway has the same entry as a raft leader. It returns ErrDiverged if it
+// applied a different entry at that index.
 func (q *Quorum) agrees(theirs entryID, applied uint64) (bool, error) {
 	term, err := q.store.termOf(theirs.index)
 	switch {
@@ -184,24 +189,25 @@ func (q *Quorum) agrees(theirs entryID, applied uint64) (bool, error) {
 	case term == theirs.term:
 		return true, nil
 	case theirs.index <= applied && (term > 0 || theirs.index+trailingLogs < applied):
-		return false, fmt.Errorf("%w: at %d, in term %d instead of %d; %d are applied here", ErrDiverged, theirs.index, theirs.term, term, applied)
+		return false, fmt.Errorf("%w: entry %d has term %d instead of %d; this gateway has applied %d entries", ErrDiverged, theirs.index, theirs.term, term, applied)
 	}
 	return false, nil
 }
 
-// compareSnapshot returns ErrDiverged for a snapshot that ends before this gateway's log. Raft can't go back.
+// compareSnapshot returns ErrDiverged if a snapshot ends before this gateway's log does, because raft cannot
+// move backward.
 func (q *Quorum) compareSnapshot(r *raft.InstallSnapshotRequest) error {
 	if r.Term < q.raft.CurrentTerm() {
 		return q.compareFormer(r.Term, r.LastLogIndex)
 	}
 	if last := q.raft.LastIndex(); r.LastLogIndex < last {
-		return fmt.Errorf("%w: its snapshot ends at %d, the log of this gateway at %d", ErrDiverged, r.LastLogIndex, last)
+		return fmt.Errorf("%w: its snapshot ends at %d, but this gateway's log ends at %d", ErrDiverged, r.LastLogIndex, last)
 	}
 	return nil
 }
 
-// mayStand implements rpcFilter. If the term is too low, this gateway stands for election again as soon as
-// raft has reached the first term that is allowed.
+// mayStand implements rpcFilter. If the term is too low, this gateway starts another election as soon as raft
+// has advanced to the first allowed term.
 func (q *Quorum) mayStand(term uint64) (yes bool, next uint64) {
 	first := q.restored.firstTerm.Load()
 	if term < first && q.restored.standing.CompareAndSwap(false, true) {
@@ -214,16 +220,16 @@ func (q *Quorum) mayStand(term uint64) (yes bool, next uint64) {
 					return
 				}
 			}
-			_ = q.trans.startElection(ctx) // if it fails, raft starts an election itself a little later
+			_ = q.trans.startElection(ctx) // if this fails, raft soon starts an election anyway
 		})
 	}
 	return term >= first, first + q.restored.spread
 }
 
-// diverge ends Run, which drops the log and returns ErrDiverged.
+// diverge stops Run, which then deletes the log and returns ErrDiverged.
 func (q *Quorum) diverge(why error) {
 	q.restored.once.Do(func() {
-		q.c.Logger.Error("this gateway drops its raft log, which contradicts the site's", "error", why)
+		q.c.Logger.Error("deleting this gateway's raft log because it contradicts the site's", "error", why)
 		close(q.restored.diverged)
 	})
 }
@@ -241,16 +247,16 @@ func (q *Quorum) hasPassed(term uint64) bool {
 
 func (q *Quorum) hasDiverged() bool { return retry.IsReady(q.restored.diverged) }
 
-// leadsTooEarly reports whether raft leads in a term in which this gateway may have led before. That happens to an only
-// voter: it requests no vote, so mayStand is not asked.
+// leadsTooEarly reports whether this gateway is the leader in a term in which it may have been the leader
+// before. This happens to a sole voter, which requests no votes, so mayStand is never consulted.
 func (q *Quorum) leadsTooEarly() bool {
 	return q.raft.CurrentTerm() < q.restored.firstTerm.Load()
 }
 
-// leadInNextEra makes an only voter stand for election again, in a term that it has never known.
+// leadInNextEra makes a sole voter start another election, in a term that it has never seen.
 func (q *Quorum) leadInNextEra(ctx context.Context) error {
 	self := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(q.c.Name), Addr: []byte(q.trans.LocalAddr())}
-	// Raft has no call that sets its term, but takes a later one from a request for a vote.
+	// Raft has no API for setting its term, but it adopts a later term from a vote request.
 	vote := &raft.RequestVoteRequest{RPCHeader: self, Term: q.restored.firstTerm.Load() + q.restored.spread,
 		LastLogTerm: math.MaxUint64, LeadershipTransfer: true}
 	if err := q.trans.callOwn(ctx, vote); err != nil {
@@ -259,7 +265,8 @@ func (q *Quorum) leadInNextEra(ctx context.Context) error {
 	return q.trans.startElection(ctx)
 }
 
-// dueEra returns the era of the current raft term if the image has an older one, and else 0.
+// dueEra returns the cluster generation of the current raft term if the image has an older one, and 0
+// otherwise.
 func (q *Quorum) dueEra() uint64 {
 	if era := q.raft.CurrentTerm() / eraTerms; era > q.Image().Era && era <= erasMax {
 		return era
@@ -267,5 +274,6 @@ func (q *Quorum) dueEra() uint64 {
 	return 0
 }
 
-// awaitsEra reports whether the raft leader has yet to begin an era. A change before that could use an epoch again.
+// awaitsEra reports whether the raft leader has yet to begin a cluster generation. A change applied before
+// then could reuse an epoch.
 func (q *Quorum) awaitsEra() bool { return q.leadsTooEarly() || q.dueEra() > 0 }

@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// copyFolder copies the folder of an idle gateway, and returns the path of the copy.
+// copyFolder copies the directory of an idle gateway and returns the path of the copy.
 func (s *site) copyFolder(name string) string {
 	s.t.Helper()
 	synctest.Wait()
@@ -30,7 +30,7 @@ func (s *site) copyFolder(name string) string {
 	return dir
 }
 
-// setTerm changes the raft term in the folder of a stopped gateway.
+// setTerm changes the raft term in the directory of a stopped gateway.
 func setTerm(t *testing.T, dir string, term uint64) {
 	t.Helper()
 	s, err := openStore(dir)
@@ -42,7 +42,7 @@ func setTerm(t *testing.T, dir string, term uint64) {
 	}
 }
 
-// crashAll ends all gateways without a clean stop.
+// crashAll stops all gateways without a clean shutdown.
 func (s *site) crashAll() {
 	for name, n := range s.nodes {
 		n.crash()
@@ -51,7 +51,7 @@ func (s *site) crashAll() {
 	clear(s.nodes)
 }
 
-// restoreAll crashes all gateways, and starts some from copies of their folders.
+// restoreAll crashes all gateways and restarts some of them from copies of their directories.
 func (s *site) restoreAll(copies map[string]string) {
 	s.crashAll()
 	for name, dir := range copies {
@@ -76,8 +76,8 @@ func (s *site) awaitEqualImages() {
 	})
 }
 
-// All gateways are restored from copies of their cards. The newest copy starts last, when the others have committed other
-// changes under the same terms and indexes. It has to notice that its log has diverged.
+// All gateways are restored from copies of their disks. The newest copy starts last, after the others have
+// committed different changes with the same terms and indexes. It must detect that its log has diverged.
 func TestAllRestoredFromBackups(t *testing.T) {
 	for _, c := range []struct {
 		name    string
@@ -109,23 +109,24 @@ func allRestored(t *testing.T, changes int) {
 	s.leader()
 	s.propose("a", putStream("other"))
 	if now := s.nodes["a"].q.Image().Streams["old"].Partitions[0].LeaderEpoch; now <= epoch+100 {
-		t.Errorf("leader epoch %d, want a gap above the former %d", now, epoch)
+		t.Errorf("leader epoch %d, want a gap above the previous %d", now, epoch)
 	}
 	n := s.boot("c", "c:9000", copies["c"])
-	s.await("c to follow, or to end", func() bool { return n.ended() || s.hasStream("c", "other") })
+	s.await("c to follow or stop", func() bool { return n.ended() || s.hasStream("c", "other") })
 	if n.ended() {
 		if !errors.Is(n.err, ErrDiverged) {
-			t.Fatalf("c ended with %v, want %v", n.err, ErrDiverged)
+			t.Fatalf("c stopped with %v, want %v", n.err, ErrDiverged)
 		}
 		n.crash()
 		s.boot("c", "c:9000", n.dir)
 	}
-	s.await("the present streams at c", func() bool { return s.hasStream("c", "other") && !s.hasStream("c", "newer") })
+	s.await("the current streams at c", func() bool { return s.hasStream("c", "other") && !s.hasStream("c", "newer") })
 	s.propose("c", putStream("after"))
 	s.awaitEqualImages()
 }
 
-// All gateways are restored from copies of their cards and start together. The newest copy leads.
+// All gateways are restored from copies of their disks and start together. The newest copy becomes the
+// leader.
 func TestNewestBackupLeads(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -143,7 +144,7 @@ func TestNewestBackupLeads(t *testing.T) {
 	})
 }
 
-// One gateway is restored from an older copy of its card. It gets the missing changes.
+// One gateway is restored from an older copy of its disk and catches up on the missing changes.
 func TestOneRestoredFromBackup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -159,7 +160,8 @@ func TestOneRestoredFromBackup(t *testing.T) {
 	})
 }
 
-// A member returns with the first entry of a site that was never formed. It must not keep the voters of that one.
+// A member comes back with the first entry of a site that was never formed. It must not keep that site's
+// voters.
 func TestFirstEntryOfAnotherSite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s, dir := newFormedSite(t, "a", "b", "c"), t.TempDir()
@@ -174,20 +176,20 @@ func TestFirstEntryOfAnotherSite(t *testing.T) {
 			t.Fatal(err)
 		}
 		n := s.boot("c", "c:9000", dir)
-		s.await("c to follow, or to end", func() bool { return n.ended() || n.q.Site() != "" })
+		s.await("c to follow or stop", func() bool { return n.ended() || n.q.Site() != "" })
 		if n.ended() {
 			n.crash()
 			n = s.boot("c", "c:9000", dir)
 		}
 		s.await("c to follow", func() bool { return n.q.Site() != "" })
 		if got := votersOf(n.q.Servers()); !slices.Equal(got, []string{"a", "b", "c"}) {
-			t.Errorf("c knows the voters %v", got)
+			t.Errorf("c has voters %v", got)
 		}
 	})
 }
 
-// Entries of a former leader differ from the log. Raft refuses them, and the log has not diverged. Only other entries of the
-// present term prove that.
+// Entries from a previous leader differ from the log. Raft rejects them, but that does not mean that the log
+// has diverged. Only conflicting entries in the current term prove that.
 func TestEntriesOfFormerLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -210,7 +212,8 @@ func TestEntriesOfFormerLeader(t *testing.T) {
 	})
 }
 
-// Raft's goroutines of a former leader may send once more: with their old term, but with the present log and commit index.
+// A previous leader's raft goroutines may send one more request that has their old term but the current log
+// and commit index.
 func TestLateRequestsOfFormerLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -227,14 +230,15 @@ func TestLateRequestsOfFormerLeader(t *testing.T) {
 			},
 		} {
 			if err := send(); b.q.hasDiverged() {
-				t.Fatalf("%s: b has dropped its log: %v", name, err)
+				t.Fatalf("%s: b deleted its log: %v", name, err)
 			}
 		}
 	})
 }
 
-// The newest copy was made after a restart of the site. The older ones start first, and begin the same era once more. Their
-// changes must not get the terms and indexes of those in the newest copy: raft would take them for the same.
+// The newest copy was taken after the site restarted. The older copies start first and begin the same cluster
+// generation again. Their changes must not get the same terms and indexes as those in the newest copy, or
+// raft would treat them as identical.
 func TestRestoredSiteRepeatsAnEra(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -253,18 +257,18 @@ func TestRestoredSiteRepeatsAnEra(t *testing.T) {
 		newest := s.copyFolder("c")
 		restart(older, "other", "more", "last")
 		n := s.boot("c", "c:9000", newest)
-		s.await("c to follow, or to end", func() bool { return n.ended() || s.hasStream("c", "last") })
+		s.await("c to follow or stop", func() bool { return n.ended() || s.hasStream("c", "last") })
 		if n.ended() { // with ErrDiverged
 			n.crash()
 			s.boot("c", "c:9000", n.dir)
 		}
-		s.await("the present streams at c", func() bool { return s.hasStream("c", "last") && !s.hasStream("c", "newer") })
+		s.await("the current streams at c", func() bool { return s.hasStream("c", "last") && !s.hasStream("c", "newer") })
 		s.awaitEqualImages()
 	})
 }
 
-// A site is restored twice from the same copies. Terms, epochs and salts make the producer ids at the centre. So no life may
-// repeat those of another one, not even for the first change that it is asked for.
+// A site is restored twice from the same copies. Upstream producer IDs are derived from terms, epochs and
+// salts, so no run may reuse those of another run, not even for the first change that is proposed to it.
 func TestEachStartBeginsAnEra(t *testing.T) {
 	for _, names := range [][]string{{"a"}, {"a", "b", "c"}} {
 		t.Run(fmt.Sprint(len(names), " voters"), func(t *testing.T) {
@@ -283,7 +287,7 @@ func TestEachStartBeginsAnEra(t *testing.T) {
 					img := s.nodes["a"].q.Image()
 					before, after := img.Streams["old"].Partitions[0].LeaderEpoch, img.Streams["new"].Partitions[0].LeaderEpoch
 					if before < metadata.EpochGap || after >= metadata.EpochGap || salts[img.Salt] {
-						t.Errorf("epoch %d of the old stream, %d of the new one, salt %d after %v: want an era before the first change",
+						t.Errorf("epoch %d of the old stream, %d of the new one, salt %d after %v: want a new generation before the first change",
 							before, after, img.Salt, salts)
 					}
 					salts[img.Salt] = true
@@ -293,7 +297,7 @@ func TestEachStartBeginsAnEra(t *testing.T) {
 	}
 }
 
-// After its last era a site goes on with the epochs that are left.
+// After its last cluster generation, a site continues with the remaining epochs.
 func TestLastEra(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a")
@@ -304,14 +308,14 @@ func TestLastEra(t *testing.T) {
 			n = s.boot("a", "a:9000", n.dir)
 			s.propose("a", putStream(fmt.Sprint("s", term)))
 			if era := n.q.Image().Era; era != erasMax {
-				t.Errorf("era %d after term %d, want %d", era, term, erasMax)
+				t.Errorf("generation %d after term %d, want %d", era, term, erasMax)
 			}
 		}
 	})
 }
 
-// A site of one gets a second gateway, and is then restored from a copy that does not know it. Nobody has removed the second
-// one, and it may have the only replica of confirmed records.
+// A second gateway joins a single-node site, which is then restored from a copy taken before the join. The
+// second gateway was never removed, and it may hold the only replica of acknowledged records.
 func TestRestoredFromBeforeAJoin(t *testing.T) {
 	for _, restarts := range []bool{false, true} {
 		t.Run(fmt.Sprint("the other one restarts: ", restarts), func(t *testing.T) {
@@ -329,11 +333,12 @@ func TestRestoredFromBeforeAJoin(t *testing.T) {
 					b = s.boot("b", "b:9000", b.dir)
 				}
 				s.boot("a", "a:9000", older)
-				s.await("b to end, or to count as removed", func() bool { return b.ended() || b.q.Removed() })
+				s.await("b to stop or be reported as removed", func() bool { return b.ended() || b.q.Removed() })
 				if !b.ended() || !errors.Is(b.err, ErrDiverged) {
 					t.Fatalf("b was not told that its log has diverged")
 				}
-				// A later term makes the leader step down. It must not need the vote of an empty log then.
+				// A later term makes the leader step down. Its reelection must not depend on the vote of a
+				// gateway with an empty log.
 				b.crash()
 				setTerm(t, b.dir, s.nodes["a"].q.raft.CurrentTerm()+3)
 				s.boot("b", "b:9000", b.dir)

@@ -10,7 +10,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// seal returns the value with a checksum of key and value in front.
+// seal returns value prefixed with a checksum of key and value.
 func seal(key, value []byte) []byte {
 	b := make([]byte, 4, 4+len(value))
 	b = append(b, value...)
@@ -18,7 +18,7 @@ func seal(key, value []byte) []byte {
 	return b
 }
 
-// unseal verifies the checksum and returns the value. It is a part of b, which is bbolt's memory.
+// unseal verifies the checksum and returns the value. The result aliases b, which is memory owned by bbolt.
 func unseal(key, b []byte) ([]byte, error) {
 	if len(b) < 4 || binary.BigEndian.Uint32(b) != sum(key, b[4:]) {
 		return nil, fmt.Errorf("key %x: checksum: %w", key, errDamaged)
@@ -30,8 +30,8 @@ func sum(key, value []byte) uint32 {
 	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value)
 }
 
-// entryHeader is the length of the header of an encoded entry: type, term, time at
-// the leader (Unix ns), length of the extensions. Extensions and data follow.
+// entryHeader is the size of an encoded entry's header: the type, the term, the leader's append time (Unix
+// ns) and the length of the extensions. The extensions and the data follow it.
 const entryHeader = 1 + 8 + 8 + 4
 
 func encodeEntry(l *raft.Log) []byte {
@@ -79,8 +79,7 @@ func (s *store) verify() error {
 	})
 }
 
-// verifyLog checks that there is no gap in the log, nor between the newest snapshot
-// and the log.
+// verifyLog checks that there are no gaps within the log or between the newest snapshot and the log.
 func verifyLog(tx *bolt.Tx, snapshot uint64) error {
 	var next uint64
 	return tx.Bucket(bucketLog).ForEach(func(k, v []byte) error {

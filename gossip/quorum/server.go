@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/transport"
 )
 
-// serve accepts connections of other gateways until ctx ends. The port limits their number.
+// serve accepts connections from other gateways until ctx is canceled. The port limits their number.
 func (q *Quorum) serve(ctx context.Context) {
 	l := q.c.Port.Listener(ProtocolQuorum)
 	defer context.AfterFunc(ctx, func() { l.Close() })()
@@ -26,7 +26,7 @@ func (q *Quorum) serve(ctx context.Context) {
 	}
 }
 
-// serveConn answers the requests of one connection, up to connRequestsMax at once.
+// serveConn serves the requests on one connection, up to connRequestsMax at a time.
 func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -75,7 +75,7 @@ func (q *Quorum) answer(ctx context.Context, peer string, r *request) answer {
 		return answer{}
 	case kindStatus:
 		last := q.raft.LastIndex()
-		term, _ := q.store.termOf(last) // 0 if it can't be read
+		term, _ := q.store.termOf(last) // 0 if unreadable
 		a := answer{Applied: q.raft.AppliedIndex(), Last: last, LastTerm: term, Site: q.Site(), Removed: q.hasRemoved(peer)}
 		a.Complete = a.Removed && q.Image().IsComplete()
 		a.Diverged = a.Removed && q.lacks(entryID{r.Index, r.Term})
@@ -84,7 +84,8 @@ func (q *Quorum) answer(ctx context.Context, peer string, r *request) answer {
 	return answer{Status: statusUnknownKind, Detail: "unknown kind of request"}
 }
 
-// answerProposal makes a forwarded change if this gateway is the raft leader. It never forwards it again.
+// answerProposal applies a forwarded change if this gateway is the raft leader. It never forwards the change
+// again.
 func (q *Quorum) answerProposal(ctx context.Context, change []byte) answer {
 	if _, err := decodeChange(change); err != nil {
 		return answer{Status: statusNotLeader, Detail: err.Error()}

@@ -11,11 +11,11 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// caughtUp is the number of entries that a gateway may lack when it becomes a voter.
+// caughtUp is the number of entries by which a gateway may lag and still be promoted to voter.
 const caughtUp = 64
 
-// keepServers forms a site if this gateway has none. On the raft leader it makes
-// the next change of raft's servers. idle reports that there was none to make.
+// keepServers forms a site if this gateway has none. On the raft leader it makes the next change to the raft
+// configuration. It returns true if it changed nothing.
 func (k *Keeper) keepServers(ctx context.Context) (idle bool) {
 	q, members := k.Quorum, k.Members()
 	leader, self := q.Leader()
@@ -45,19 +45,22 @@ func (k *Keeper) keepServers(ctx context.Context) (idle bool) {
 			continue
 		}
 		if err := q.change(ctx, s); err != nil {
-			k.Logger.Warn("raft's servers could not be changed", "step", s.do, "gateway", s.server.Name, "error", err)
+			k.Logger.Warn("failed to change the raft configuration", "step", s.do, "gateway", s.server.Name, "error", err)
 			return true
 		}
-		k.Logger.Info("raft's servers changed", "step", s.do, "gateway", s.server.Name, "address", s.server.Address)
+		k.Logger.Info("changed the raft configuration", "step", s.do, "gateway", s.server.Name, "address", s.server.Address)
 		return false
 	}
 	return true
 }
 
-// isReady reports whether a gateway can be added, or become a voter. A gateway to be added must not have the
-// log of another site; gossip may show that too late. If it is no member, it must have no log at all: a removed
-// gateway is added only after Forget. A new voter must have nearly the whole log, and an entry of this leader,
-// because a majority may depend on it at once. With an empty log it would not vote.
+// isReady reports whether a gateway can be added or promoted to voter.
+//
+// A gateway that is being added must not have another site's log, which gossip may reveal too late. If it is
+// not a member, it must have no log at all, so a removed gateway is added again only after Forget.
+//
+// A new voter must have nearly the whole log, including an entry from this leader, because a majority may
+// depend on it immediately. With an empty log it would not vote.
 func (k *Keeper) isReady(ctx context.Context, s step, img *metadata.Image) bool {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -73,7 +76,7 @@ func (k *Keeper) isReady(ctx context.Context, s step, img *metadata.Image) bool 
 	return a.Site == img.Site && a.LastTerm == r.CurrentTerm() && a.Applied+caughtUp >= r.LastIndex()
 }
 
-// change makes one step and waits until it is committed.
+// change performs one step and waits for it to be committed.
 func (q *Quorum) change(ctx context.Context, s step) error {
 	return q.await(ctx, func() raft.Future { return q.startChange(s) })
 }
@@ -95,12 +98,12 @@ func (q *Quorum) startChange(s step) raft.Future {
 	}
 }
 
-// action is a change of raft's servers.
+// action is a kind of change to the raft configuration.
 type action string
 
 const (
 	add     action = "add"
-	move    action = "move" // to another address
+	move    action = "move" // change the address
 	promote action = "promote"
 	demote  action = "demote"
 	remove  action = "remove"
@@ -111,7 +114,7 @@ type step struct {
 	server Server
 }
 
-// view is the input of decisions about raft's servers.
+// view is the input to decisions about the raft configuration.
 type view struct {
 	self         string
 	servers      []Server
@@ -123,8 +126,7 @@ type view struct {
 	conflict     bool          // gossip shows two sites
 }
 
-// steps returns the possible next changes, the most important first. keepServers
-// makes one of them at a time.
+// steps returns the possible next changes, most important first. keepServers makes one at a time.
 func (v *view) steps() []step {
 	return slices.Concat(v.removals(), v.moves(), v.additions(), v.voterChanges())
 }
@@ -141,8 +143,8 @@ func (v *view) isServer(name string) bool {
 	return slices.ContainsFunc(v.servers, func(s Server) bool { return s.Name == name })
 }
 
-// removals returns the servers to remove. They are no members of the image: an
-// operator has removed them, or they have left before they registered.
+// removals returns the servers to remove. These are not members in the image, either because an operator
+// removed them or because they left before registering.
 func (v *view) removals() (list []step) {
 	for _, s := range v.servers {
 		if _, ok := v.img.Member(s.Name); ok || s.Name == v.self {
@@ -155,7 +157,7 @@ func (v *view) removals() (list []step) {
 	return list
 }
 
-// removed reports whether a gateway was a member of this site and is no longer.
+// removed reports whether a gateway used to be a member of this site and no longer is.
 func (v *view) removed(name string) bool {
 	_, is := v.img.Member(name)
 	m, seen := v.member(name)
@@ -173,7 +175,8 @@ func (v *view) moves() (list []step) {
 	return list
 }
 
-// additions returns the gateways that may be added to raft's servers: those that have no other site.
+// additions returns the gateways that can be added to the raft configuration, which are those that do not
+// belong to another site.
 func (v *view) additions() (list []step) {
 	if v.conflict || len(v.servers) >= metadata.MembersMax {
 		return nil
@@ -189,7 +192,7 @@ func (v *view) additions() (list []step) {
 	return list
 }
 
-// voterChanges returns promotions and demotions that lead to votersFor(servers) voters. A
+// voterChanges returns the promotions and demotions that bring the number of voters to votersFor(servers). A
 // dead voter is replaced by a gateway that is present.
 func (v *view) voterChanges() (list []step) {
 	var voters, dead, spare []Server
@@ -213,15 +216,15 @@ func (v *view) voterChanges() (list []step) {
 			list = append(list, step{promote, s})
 		}
 	case len(dead) > 0 && len(spare) > 0,
-		// There is no replacement. With fewer voters a majority is smaller: 2 of 3 instead of 3 of 5.
+		// There is no replacement, but fewer voters make for a smaller majority: 2 of 3 instead of 3 of 5.
 		len(voters) == 4 && len(dead) > 0, len(voters) == 5 && len(dead) > 1:
 		return []step{{demote, dead[0]}}
 	}
 	return list
 }
 
-// isGone reports whether a server is dead and not expected back soon. One that is no member may have been removed, although gossip
-// never showed its registration.
+// isGone reports whether a server is dead and not expected back soon. A server that is not a member may have
+// been removed even though gossip never showed its registration.
 func (v *view) isGone(name string) bool {
 	_, isMember := v.img.Member(name)
 	dead := v.deadFor(name)
@@ -229,7 +232,8 @@ func (v *view) isGone(name string) bool {
 	return name != v.self && (isOverdue || mayBeRemoved)
 }
 
-// leastWanted returns the voter to demote: a dead one, or the last one that is not this gateway.
+// leastWanted returns the voter to demote: a dead one if there is any, or else the last one other than this
+// gateway.
 func (v *view) leastWanted(voters, dead []Server) Server {
 	if len(dead) > 0 {
 		return dead[0]
@@ -241,8 +245,7 @@ func (v *view) leastWanted(voters, dead []Server) Server {
 	return last
 }
 
-// deadFor returns how long a gateway has been absent in gossip, 0 if it is present
-// or was never seen.
+// deadFor returns how long a gateway has been absent from gossip, or 0 if it is present or was never seen.
 func (v *view) deadFor(name string) time.Duration {
 	m, ok := v.member(name)
 	if !ok || present(m) {

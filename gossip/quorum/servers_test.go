@@ -11,9 +11,19 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// parseView reads a view: gateways separated by spaces. A name has one letter. The marks behind it mean: v voter, - dead for
-// an hour, x dead for a second, ~ suspected, ? unknown to gossip, ! not in the image, + no raft server, 0 without a site, @ at another
-// address, 1 not registered.
+// parseView parses a view from a space-separated list of gateways. Each gateway is a one-letter name followed
+// by any of these marks:
+//
+//	v  voter
+//	-  dead for an hour
+//	x  dead for a second
+//	~  suspect
+//	?  unknown to gossip
+//	!  not in the image
+//	+  not in the raft configuration
+//	0  has no site
+//	@  has a new address
+//	1  not registered
 func parseView(text string) *view {
 	v := &view{img: metadata.NewImage(), now: time.Now(), leading: time.Hour, replaceAfter: 15 * time.Minute}
 	v.img.Site = "site"
@@ -85,9 +95,9 @@ func TestServerSteps(t *testing.T) {
 		{"removed by an operator", "av bv cv!", "remove c"},
 		{"removed while it was dead", "av bv cv!-", "remove c"},
 		{"removed and unknown to gossip", "av bv cv!?", "remove c"},
-		{"removed: isReady looks at its log", "av bv c!+", "add c"},
+		{"removed: isReady checks its log", "av bv c!+", "add c"},
 		{"removed, and has forgotten the site", "av bv c!+0", "add c"},
-		{"in the image, but no server", "av bv c+", "add c"},
+		{"in the image, but not a raft server", "av bv c+", "add c"},
 		{"not registered yet", "av bv cv!1", ""},
 		{"one of four has just died", "av bv cv dvx e", "promote e"},
 		{"removed before gossip showed its registration", "av bv cv dv!1x e!1x", "demote d"},
@@ -157,7 +167,7 @@ func TestVotersFor(t *testing.T) {
 	}
 }
 
-// A gateway promises to take part in one new site only. So two sites that form at the same time have no common gateway.
+// A gateway promises to join only one new site, so two sites that form concurrently never share a gateway.
 func TestPromises(t *testing.T) {
 	dir := t.TempDir()
 	s := openTestStore(t, dir)
@@ -170,7 +180,7 @@ func TestPromises(t *testing.T) {
 	}
 	k := keeper()
 	if k.includes("b") {
-		t.Error("a promise in an empty store")
+		t.Error("an empty store has a promise")
 	}
 	give := func(by, with string, agreed ...string) error {
 		return k.give(&promise{Inviter: by, Members: strings.Split(with, ""), Agreed: agreed})
@@ -189,9 +199,9 @@ func TestPromises(t *testing.T) {
 		{by: "b", with: "bcd"},
 	} {
 		if err := give(step.by, step.with, step.agreed...); (err == nil) != step.ok {
-			t.Errorf("step %d: got %v, want it accepted: %v", i, err, step.ok)
+			t.Errorf("step %d: got %v, want accepted: %v", i, err, step.ok)
 		}
-		k = keeper() // promises are stored
+		k = keeper() // promises are persistent
 	}
 	if !k.includes("a") || !k.includes("b") || k.includes("c") {
 		t.Errorf("got %+v, want a promise to a and b", k.given)

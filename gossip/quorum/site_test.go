@@ -22,19 +22,19 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// inBubble runs a test in virtual time. The clock stands still while a gateway computes or writes, so a slow machine causes
-// no elections.
+// inBubble runs a test in virtual time. The clock does not advance while a gateway computes or writes, so a
+// slow host cannot cause elections.
 func inBubble(t *testing.T, test func(t *testing.T)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		// Runs last: on a gateway with a slow card, raft ends some time after the stop.
+		// This runs last. On a gateway with a slow disk, raft takes some time to exit after the stop.
 		t.Cleanup(func() { time.Sleep(time.Minute) })
 		test(t)
-		synctest.Wait() // raft drops running requests when it ends
+		synctest.Wait() // raft abandons in-flight requests when it shuts down
 	})
 }
 
-// site has gateways in one process. The test sets the gossip states.
+// site runs several gateways in one process. The test controls their gossip states.
 type site struct {
 	t        testing.TB
 	net      *network
@@ -58,8 +58,8 @@ type node struct {
 	q          *Quorum
 	cancel     func()
 	over       chan struct{} // closed when Run has returned
-	done       chan struct{} // closed when all goroutines have ended
-	err        error         // of Run, after over
+	done       chan struct{} // closed when all goroutines have exited
+	err        error         // Run's result; valid once Run has returned
 	flush      atomic.Int64  // duration of a flush, in ns
 }
 
@@ -69,7 +69,7 @@ func newSite(t testing.TB, expect int) *site {
 	return s
 }
 
-// newFormedSite starts gateways, and waits until they are one site.
+// newFormedSite starts gateways and waits until they have formed a site.
 func newFormedSite(t testing.TB, names ...string) *site {
 	s := newSite(t, len(names))
 	s.start(names...)
@@ -77,7 +77,7 @@ func newFormedSite(t testing.TB, names ...string) *site {
 	return s
 }
 
-// others returns the names of all gateways but one.
+// others returns the names of all gateways except the given one.
 func (s *site) others(than string) []string {
 	return slices.DeleteFunc(slices.Collect(maps.Keys(s.nodes)), func(name string) bool { return name == than })
 }
@@ -123,7 +123,7 @@ func (s *site) start(names ...string) {
 	}
 }
 
-// boot starts a gateway with an existing folder.
+// boot starts a gateway with an existing directory.
 func (s *site) boot(name, addr, dir string) *node {
 	s.t.Helper()
 	n := &node{site: s, name: name, addr: addr, dir: dir, port: s.net.listen(s.t, name, addr)}
@@ -131,7 +131,7 @@ func (s *site) boot(name, addr, dir string) *node {
 	return n
 }
 
-// run starts a gateway over a port.
+// run starts a gateway with the given config.
 func (n *node) run(c Config) {
 	s, name := n.site, n.name
 	s.t.Helper()
@@ -175,8 +175,8 @@ func (n *node) run(c Config) {
 	s.nodes[name] = n
 }
 
-// announce updates the gossip state with the site ID and FlushStalls, as often as the agent does. TestTimedIdle
-// counts its wake-ups too.
+// announce publishes the site ID and FlushStalls to gossip as often as the agent does. TestTimedIdle includes
+// its wakeups in the measurement.
 func (n *node) announce(ctx context.Context, q *Quorum) {
 	for site, stalls := "", false; ctx.Err() == nil; _ = retry.Sleep(ctx, retry.UntilNext(250*time.Millisecond)) {
 		if q.Site() != site || q.FlushStalls() != stalls {
@@ -186,7 +186,7 @@ func (n *node) announce(ctx context.Context, q *Quorum) {
 	}
 }
 
-// register registers the gateway, as the agent does at its start.
+// register registers the gateway, as the agent does at startup.
 func (n *node) register(ctx context.Context) {
 	for ctx.Err() == nil {
 		once, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -229,7 +229,7 @@ func (n *node) crash() {
 	<-n.done
 }
 
-// await waits until condition is true. event is for the failure message.
+// await waits until condition is true. event describes the condition in the failure message.
 func (s *site) await(event string, condition func() bool) {
 	s.t.Helper()
 	if await.Until(condition) {
@@ -249,7 +249,7 @@ func (s *site) term() (term uint64) {
 	return term
 }
 
-// leader waits until these gateways, or all, follow one of them as raft leader.
+// leader waits until the given gateways (by default, all of them) agree that one of them is the raft leader.
 func (s *site) leader(among ...string) (leader string) {
 	s.t.Helper()
 	if len(among) == 0 {
@@ -282,7 +282,7 @@ func (s *site) formed(names ...string) {
 	})
 }
 
-// propose proposes a change at a gateway. It has to succeed.
+// propose proposes a change through a gateway and fails the test if it does not succeed.
 func (s *site) propose(via string, c metadata.Change) metadata.Result {
 	s.t.Helper()
 	r, err := s.nodes[via].q.Propose(await.Context(s.t), c)
@@ -290,7 +290,7 @@ func (s *site) propose(via string, c metadata.Change) metadata.Result {
 		err = r.Err()
 	}
 	if err != nil {
-		s.t.Fatalf("proposed through %s: %v", via, err)
+		s.t.Fatalf("proposing through %s: %v", via, err)
 	}
 	return r
 }

@@ -8,7 +8,8 @@ import (
 	"cistern/gossip/controller"
 )
 
-// diskOf returns the state of a gateway's disk. If a disk hangs, FlushSeconds rises later than FlushStalls.
+// diskOf returns the state of a gateway's disk. When a disk hangs, FlushStalls is set before FlushSeconds
+// rises.
 func diskOf(m gossip.Member) controller.Disk {
 	switch {
 	case m.Meta.FlushSeconds > 0, m.Meta.FlashLatched, m.Meta.RaftFails:
@@ -19,8 +20,8 @@ func diskOf(m gossip.Member) controller.Disk {
 	return controller.DiskWorks
 }
 
-// adaptTimeouts gives an election the time for a connection and a vote, if most voters are distant. Small
-// round trips change nothing.
+// adaptTimeouts extends the election timeout to leave time for a connection and a vote when most voters have
+// a long round trip. Short round trips have no effect.
 func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 	q := k.Quorum
 	voters := votersOf(q.Servers())
@@ -38,12 +39,12 @@ func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 	if c := q.raft.ReloadableConfig(); c.ElectionTimeout != q.c.Profile.Election+extra {
 		c.ElectionTimeout = q.c.Profile.Election + extra
 		if err := q.raft.ReloadConfig(c); err != nil {
-			k.Logger.Warn("raft's timeouts can't be adapted to the round trip", "error", err)
+			k.Logger.Warn("failed to adapt the raft timeouts to the round-trip time", "error", err)
 		}
 	}
 }
 
-// failingAt returns the gateways that are alive and can't connect to the site port of the named one.
+// failingAt returns the live gateways that cannot connect to the named gateway's site port.
 func failingAt(name string, members []gossip.Member) (names []string) {
 	for _, m := range members {
 		if present(m) && slices.Contains(m.Meta.Unreached.List(), name) {
@@ -53,14 +54,18 @@ func failingAt(name string, members []gossip.Member) (names []string) {
 	return names
 }
 
-// replaceLeader has this gateway stand for election when gossip calls the raft leader dead, when the leader's card
-// stalls, or when most voters can't connect to it. Raft notices a silent leader later, because heartbeats are rare. It
-// never notices the other two faults. Heartbeats continue while the whole site waits for each flush of the leader, which
-// can't transfer its leadership before that flush has ended. They also pass a link that loses large packets, and a
-// firewall that only stops the connections over which others propose changes.
+// replaceLeader makes this gateway start an election when gossip declares the raft leader dead, when the
+// leader's disk stalls, or when most voters cannot connect to the leader.
 //
-// A majority of the voters must be alive, this gateway among them. If the leader is alive, a majority must also
-// be free of its fault, or have a lesser one. Otherwise no leader would do better, and leadership would pass from one to the next.
+// Raft would notice an unresponsive leader only later, because heartbeats are rare, and it would never notice
+// the other two faults. Heartbeats keep flowing while the whole site waits for each of the leader's flushes,
+// and the leader cannot transfer leadership until its flush completes. Heartbeats also get through a link
+// that drops large packets, and through a firewall that blocks only the connections used to forward
+// proposals.
+//
+// A majority of the voters must be alive, including this gateway. If the leader is alive, a majority must
+// also be free of its fault or have a less severe one. Otherwise no other leader would do better, and
+// leadership would just keep rotating.
 func (k *Keeper) replaceLeader(members []gossip.Member) {
 	leader, self := k.Quorum.Leader()
 	at := slices.IndexFunc(members, func(m gossip.Member) bool { return m.Name == leader })
@@ -72,7 +77,7 @@ func (k *Keeper) replaceLeader(members []gossip.Member) {
 	}
 }
 
-// shouldReplace reports whether the gateway self should stand for election in place of the raft leader.
+// shouldReplace reports whether the gateway named self should start an election to replace the raft leader.
 func shouldReplace(self string, leader gossip.Member, members []gossip.Member, voters []string) bool {
 	isMajority := func(names []string) bool {
 		return 2*len(slices.DeleteFunc(names, func(name string) bool { return !slices.Contains(voters, name) })) > len(voters)

@@ -8,8 +8,8 @@ import (
 	"cistern/gossip"
 )
 
-// The card of the raft leader suddenly needs seconds for a flush. Another gateway leads within 2 s, if the others are a
-// majority with good cards.
+// The raft leader's disk suddenly takes seconds per flush. Another gateway takes over within 2 s, provided
+// that a majority has healthy disks.
 func TestLeaderWithSlowCardIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
@@ -38,12 +38,12 @@ func TestLeaderWithSlowCardIsReplaced(t *testing.T) {
 		term := s.term()
 		time.Sleep(10 * keeperTick)
 		if got := s.leader(); got != second || s.term() != term {
-			t.Errorf("%s leads in term %d, want %s in %d, since no majority has good cards", got, s.term(), second, term)
+			t.Errorf("%s leads in term %d, want %s in %d, since no majority has healthy disks", got, s.term(), second, term)
 		}
 	})
 }
 
-// A raft leader is replaced if a majority has better disks, even if these are not perfect.
+// A raft leader is replaced if a majority has better disks, even if those are not perfect.
 func TestLeaderIsReplacedByBetterDisks(t *testing.T) {
 	good, stalled, hangs := gossip.Meta{}, gossip.Meta{FlushStalls: true}, gossip.Meta{FlushStalls: true, FlushSeconds: 20}
 	for _, c := range []struct {

@@ -11,11 +11,12 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// snapshots implements raft.SnapshotStore in the store's file. Each snapshot is
-// written in one transaction, so there are no partial ones.
+// snapshots implements raft.SnapshotStore on top of the store's file. Each snapshot is written in a single
+// transaction, so there are never partial snapshots.
 type snapshots struct{ *store }
 
-// snapshotRecord is a snapshot as stored. Its key is term and index.
+// snapshotRecord is the stored form of a snapshot, keyed by term and index. The field names are part of the
+// on-disk format.
 type snapshotRecord struct {
 	Servers    []Server
 	ConfigAt   uint64 // log index of Servers
@@ -30,7 +31,7 @@ func (s snapshots) Create(version raft.SnapshotVersion, index, term uint64, c ra
 	return &sink{store: s.store, record: snapshotRecord{Servers: serversOf(c), ConfigAt: configAt, Index: index, Term: term, FormatRaft: int(version)}}, nil
 }
 
-// List implements raft.SnapshotStore: newest first.
+// List implements raft.SnapshotStore. It returns the newest snapshot first.
 func (s snapshots) List() (list []*raft.SnapshotMeta, err error) {
 	err = s.db.View(func(tx *bolt.Tx) error {
 		c := tx.Bucket(bucketSnapshots).Cursor()
@@ -84,7 +85,7 @@ func decodeSnapshotRecord(key, v []byte) (*snapshotRecord, error) {
 	return r, nil
 }
 
-// verifySnapshots returns the index of the newest snapshot, 0 without one.
+// verifySnapshots checks all snapshots and returns the index of the newest one, or 0 if there are none.
 func verifySnapshots(tx *bolt.Tx) (newest uint64, err error) {
 	err = tx.Bucket(bucketSnapshots).ForEach(func(k, v []byte) error {
 		r, err := decodeSnapshotRecord(k, v)
@@ -96,7 +97,7 @@ func verifySnapshots(tx *bolt.Tx) (newest uint64, err error) {
 	return newest, err
 }
 
-// sink collects a snapshot in memory until Close writes it.
+// sink buffers a snapshot in memory until Close writes it.
 type sink struct {
 	store  *store
 	record snapshotRecord
@@ -113,7 +114,7 @@ func (s *sink) ID() string { return fmt.Sprintf("%x", s.key()) }
 // Write implements io.Writer.
 func (s *sink) Write(b []byte) (int, error) {
 	if len(s.record.Data)+len(b) > snapshotBytesMax {
-		return 0, fmt.Errorf("snapshot at %d has more than %d bytes", s.record.Index, snapshotBytesMax)
+		return 0, fmt.Errorf("snapshot at %d exceeds %d bytes", s.record.Index, snapshotBytesMax)
 	}
 	s.record.Data = append(s.record.Data, b...)
 	return len(b), nil

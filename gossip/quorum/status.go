@@ -6,20 +6,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Status is the state of the quorum, as `cistern status --json` shows it.
+// Status is the state of the quorum, as shown by `cistern status --json`.
 type Status struct {
-	Leader    string   `json:"leader"` // the raft leader; "" if this gateway knows none
+	Leader    string   `json:"leader"` // the raft leader, or "" if this gateway knows of none
 	Term      uint64   `json:"term"`
 	Voters    []string `json:"voters"`
-	Self      string   `json:"self"`              // leader, voter, nonvoter
-	HasQuorum bool     `json:"has_quorum"`        // a raft leader is in touch with a majority of the voters
+	Self      string   `json:"self"`              // "leader", "voter" or "nonvoter"
+	HasQuorum bool     `json:"has_quorum"`        // there is a raft leader that can reach a majority of the voters
 	Removed   bool     `json:"removed,omitempty"` // this gateway was removed from the site; set by the agent
 
 	Site     string `json:"-"`
-	Behind   string `json:"-"` // why this gateway can't apply further changes; "": it can
-	Failure  string `json:"-"` // error of the last write to raft.db; "": none
+	Behind   string `json:"-"` // why this gateway cannot apply any more changes, or "" if it can
+	Failure  string `json:"-"` // the error from the last write to raft.db, if any
 	Conflict string `json:"-"` // the sites that gossip shows, if there are several
-	Forming  string `json:"-"` // why this gateway can't form a site with others; "": it does not try to, or waits for them
+	Forming  string `json:"-"` // why this gateway cannot form a site; "" if it is not trying to or is waiting for other gateways
 }
 
 // Status returns the current state.
@@ -31,7 +31,7 @@ func (q *Quorum) Status() Status {
 		return s
 	}
 	s.Leader, _ = q.Leader()
-	s.HasQuorum = s.Leader != "" // a leader steps down if no majority answers within its lease
+	s.HasQuorum = s.Leader != "" // a leader steps down unless a majority responds within its lease
 	s.Term = r.CurrentTerm()
 	s.Voters = append(s.Voters, votersOf(q.Servers())...)
 	if slices.Contains(s.Voters, q.c.Name) {
@@ -40,7 +40,7 @@ func (q *Quorum) Status() Status {
 	if r.State() == raft.Leader {
 		s.Self = "leader"
 	}
-	if s.Site == "" && s.Leader == "" && len(s.Voters) > 1 { // bootstrap_expect no longer counts: raft waits for a first election
+	if s.Site == "" && s.Leader == "" && len(s.Voters) > 1 { // bootstrap_expect no longer matters; raft is waiting for its first election
 		s.Forming = errPromised(s.Voters).Error()
 	}
 	return s

@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/base/flushtime"
 )
 
-// FileName is the file in Config.Dir with all durable state of the quorum.
+// FileName is the name of the file in Config.Dir that holds all of the quorum's durable state.
 const FileName = "raft.db"
 
 var (
@@ -32,23 +32,23 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // errDamaged means that the file's content is corrupt.
 var errDamaged = boltfile.ErrDamaged
 
-// store is raft's log, stable and snapshot store in one bbolt file. Terms and votes
-// have to be synced quickly. They may have to wait for another write, of which the largest
-// is a snapshot of the metadata. bbolt has no checksums of data, so every value has its own.
+// store implements raft's log store, stable store and snapshot store in a single bbolt file. Terms and votes
+// must be synced quickly, but may have to wait behind another write, the largest of which is a metadata
+// snapshot. bbolt does not checksum data, so every value carries its own checksum.
 type store struct {
 	db      *boltfile.File
 	flushes flushtime.Meter
-	pause   func()                 // for tests: called before each flush, to simulate a slow card; may be nil
-	failure atomic.Pointer[string] // error of the last write; nil: none
+	pause   func()                 // test hook called before each flush to simulate a slow disk; may be nil
+	failure atomic.Pointer[string] // the error from the last write, or nil
 	closing chan struct{}
 	once    sync.Once
 }
 
-// termRetry is the pause between attempts to write the term.
+// termRetry is the delay between attempts to write the term.
 const termRetry = time.Second
 
-// openStore opens or creates the file in dir and verifies all of it. Raft panics if
-// it finds an entry missing later.
+// openStore opens or creates the file in dir and verifies all of it up front, because raft panics if it later
+// finds an entry missing.
 func openStore(dir string) (*store, error) {
 	path := filepath.Join(dir, FileName)
 	db, err := boltfile.Open(path, string(bucketLog), string(bucketStable), string(bucketSnapshots))
@@ -60,7 +60,7 @@ func openStore(dir string) (*store, error) {
 	}
 	switch {
 	case errors.Is(err, errDamaged):
-		return nil, fmt.Errorf("%w; a gateway without this file joins its site as a new one", err)
+		return nil, fmt.Errorf("%w; without this file, the gateway rejoins its site as a new gateway", err)
 	case err != nil:
 		return nil, err
 	}
@@ -83,7 +83,7 @@ func (s *store) update(fn func(tx *bolt.Tx) error) error {
 	return err
 }
 
-// stopRetries ends SetUint64's attempts.
+// stopRetries makes SetUint64 stop retrying.
 func (s *store) stopRetries() { s.once.Do(func() { close(s.closing) }) }
 
 func (s *store) close() error {
@@ -135,8 +135,9 @@ func (s *store) termOf(index uint64) (uint64, error) {
 	return 0, err
 }
 
-// forget deletes the log, the snapshots, the promise and the term. The last vote and the site's ID stay. A promise is
-// only for a gateway that never had a log. The term may be far ahead of the site's, and each leader would step down for it.
+// forget deletes the log, the snapshots, the promise and the term, and keeps the last vote and the site ID.
+// The promise goes because it applies only to a gateway that never had a log. The term goes because it may be
+// far ahead of the site's, which would make every leader step down.
 func (s *store) forget() error {
 	return s.update(func(tx *bolt.Tx) error {
 		for _, name := range [][]byte{bucketLog, bucketSnapshots} {
@@ -184,7 +185,7 @@ func (s *store) DeleteRange(first, last uint64) error {
 	})
 }
 
-// deleteAll deletes keys that were collected before: a bbolt cursor may skip a key
+// deleteAll deletes the given keys. Callers collect the keys first because a bbolt cursor may skip a key
 // after a deletion.
 func deleteAll(b *bolt.Bucket, keys [][]byte) error {
 	for _, k := range keys {
@@ -214,10 +215,9 @@ func (s *store) Get(key []byte) (value []byte, err error) {
 	return value, err
 }
 
-// SetUint64 implements raft.StableStore. Raft panics if the term can't be written.
-// But a gateway with a full or failed card has other work to do, so this method
-// retries instead. Meanwhile raft is blocked on this gateway, and the other voters go
-// on without it.
+// SetUint64 implements raft.StableStore. Raft panics if the term cannot be written, but a gateway with a full
+// or failed disk still has other work to do, so this method retries instead of failing. In the meantime raft
+// is blocked on this gateway and the other voters continue without it.
 func (s *store) SetUint64(key []byte, v uint64) error {
 	for {
 		if err := s.Set(key, logKey(v)); err == nil || !bytes.Equal(key, keyTerm) {
@@ -226,7 +226,7 @@ func (s *store) SetUint64(key []byte, v uint64) error {
 		select {
 		case <-time.After(termRetry):
 		case <-s.closing:
-			return nil // raft stops, and its transport is closed
+			return nil // raft is shutting down and its transport is closed
 		}
 	}
 }
@@ -239,9 +239,9 @@ var (
 
 // GetUint64 implements raft.StableStore. It returns 0 if there is no value.
 //
-// It also returns 0 for the term of a new gateway, even if one was written. Raft refuses to bootstrap in a
-// store with a term, but writes the term before the first log entry. After a power cut between the two, the
-// gateway could never form a site.
+// It also returns 0 for the term of a new gateway, even if a term was written. Raft will not bootstrap a
+// store that has a term, yet it writes the term before the first log entry. After a power failure between
+// those two writes, the gateway would never be able to form a site.
 func (s *store) GetUint64(key []byte) (uint64, error) {
 	v, err := s.Get(key)
 	if err != nil || v == nil {
@@ -258,7 +258,8 @@ func (s *store) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(v), nil
 }
 
-// isNew reports whether this gateway never had a log entry and never voted. Then it may use any term.
+// isNew reports whether this gateway has never had a log entry and has never voted, in which case it may use
+// any term.
 func (s *store) isNew() (yes bool, err error) {
 	err = s.db.View(func(tx *bolt.Tx) error {
 		entry, _ := tx.Bucket(bucketLog).Cursor().First()

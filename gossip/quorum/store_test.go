@@ -42,7 +42,7 @@ func TestStoreLogs(t *testing.T) {
 	if err := s.StoreLogs(logs); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.DeleteRange(200, 300); err != nil { // as raft truncates the end
+	if err := s.DeleteRange(200, 300); err != nil { // the way raft truncates the tail of the log
 		t.Fatal(err)
 	}
 	if err := s.StoreLog(entry(200)); err != nil {
@@ -140,7 +140,7 @@ func TestStoreInUse(t *testing.T) {
 	}
 }
 
-// A damaged file causes an error and no panic.
+// A corrupt file causes an error, not a panic.
 func TestStoreDamaged(t *testing.T) {
 	t.Parallel()
 	whole := t.TempDir()
@@ -207,7 +207,7 @@ func TestStoreWithMissingEntry(t *testing.T) {
 	}
 }
 
-// Power was lost while the file was created.
+// Power was lost while the file was being created.
 func TestStoreAfterPowerCutDuringCreation(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, FileName+".tmp"), []byte("half"), 0o600); err != nil {
@@ -216,13 +216,13 @@ func TestStoreAfterPowerCutDuringCreation(t *testing.T) {
 	openTestStore(t, dir)
 }
 
-// If the term can't be written, SetUint64 blocks. An error would make raft end the process.
+// SetUint64 blocks if the term cannot be written, because an error would make raft crash the process.
 func TestTermWithoutFlash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := openTestStore(t, t.TempDir())
 		s.db.Close() // writes fail from now on
 		if err := s.StoreLog(entry(1)); err == nil || s.failure.Load() == nil {
-			t.Fatalf("StoreLog with a failing card: got %v, want an error that Status reports", err)
+			t.Fatalf("StoreLog with a failing disk: got %v, want an error that Status reports", err)
 		}
 		done := make(chan error, 1)
 		go func() { done <- s.SetUint64(keyTerm, 7) }()

@@ -15,17 +15,17 @@ import (
 
 // streamLayer implements raft.StreamLayer on the site port.
 //
-// Raft's addresses have the form "name@host:port", and the name is checked on each new
-// connection. An address may have passed to another gateway, whose answers would count
-// twice in a majority. Names also keep the addresses different while two gateways swap
-// them. Raft refuses equal ones.
+// Raft addresses have the form "name@host:port", and the name is verified on every new connection. Otherwise,
+// if an address were reassigned to another gateway, that gateway's responses would count twice toward a
+// majority. The names also keep the addresses distinct while two gateways swap them, which matters because
+// raft rejects duplicate addresses.
 type streamLayer struct {
 	net.Listener
 	port    Port
 	address string
-	ctx     context.Context // cancelled by Close, which ends dialling
+	ctx     context.Context // canceled by Close to abort dials in progress
 	cancel  func()
-	closed  func(name string) // called when an inbound connection ends
+	closed  func(name string) // called when an inbound connection is closed
 
 	mu    sync.Mutex
 	conns map[net.Conn]struct{} // inbound and outbound; nil after Close
@@ -50,7 +50,7 @@ func (s *streamLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Co
 	return s.track(c, "")
 }
 
-// dialPeer connects to a gateway within dialTimeout, and checks its name.
+// dialPeer connects to a gateway within dialTimeout and verifies its name.
 func dialPeer(ctx context.Context, p Port, name, addr, protocol string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -82,8 +82,8 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 // Addr implements net.Listener. It returns the address that other gateways use.
 func (s *streamLayer) Addr() net.Addr { return siteAddr(s.address) }
 
-// Close implements net.Listener. It also closes all connections: raft's transport
-// leaves them open, each with a goroutine.
+// Close implements net.Listener. It also closes all connections, because raft's transport would leave them
+// open and leak a goroutine for each.
 func (s *streamLayer) Close() error {
 	s.cancel()
 	err := s.Listener.Close()
@@ -97,7 +97,8 @@ func (s *streamLayer) Close() error {
 	return err
 }
 
-// track registers a connection for Close. caller is the gateway that has dialled it, "" for this one.
+// track registers a connection so that Close can close it. caller is the gateway that dialed it, or "" for an
+// outbound connection.
 func (s *streamLayer) track(c net.Conn, caller string) (net.Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -126,8 +127,8 @@ func (c *trackedConn) Close() error {
 	return closeNow(c.Conn)
 }
 
-// closeNow closes a connection without TLS's close_notify. That would block for up to
-// 5 s for each peer that reads nothing.
+// closeNow closes a connection without sending a TLS close_notify alert, which would block for up to 5 s for
+// each peer that is not reading.
 func closeNow(c net.Conn) error {
 	if below, ok := c.(interface{ NetConn() net.Conn }); ok {
 		return below.NetConn().Close()
@@ -135,17 +136,17 @@ func closeNow(c net.Conn) error {
 	return c.Close()
 }
 
-// siteAddr is a net.Addr made of a string.
+// siteAddr is a string that implements net.Addr.
 type siteAddr string
 
 func (siteAddr) Network() string  { return "tcp" }
 func (a siteAddr) String() string { return string(a) }
 
-// addressBook implements raft.ServerAddressProvider. It has the gateways' current
-// addresses from gossip, which are newer than those in raft's configuration.
+// addressBook implements raft.ServerAddressProvider. It holds the gateways' current addresses from gossip,
+// which are more recent than those in the raft configuration.
 type addressBook struct {
 	self    string
-	servers func() []Server // raft's configuration, for gateways that gossip has not shown
+	servers func() []Server // the raft configuration, as a fallback for gateways that gossip has not reported
 
 	mu sync.Mutex
 	at map[string]string
@@ -155,7 +156,7 @@ type addressBook struct {
 func (b *addressBook) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	addr, ok := b.lookup(string(id))
 	if !ok {
-		return "", fmt.Errorf("the address of gateway %s is not known", id)
+		return "", fmt.Errorf("the address of gateway %s is unknown", id)
 	}
 	return raft.ServerAddress(joinPeer(string(id), addr)), nil
 }

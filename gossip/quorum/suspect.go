@@ -8,15 +8,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Suspect reports that a gateway's process has probably ended. If that gateway is
-// the raft leader, a successor is elected at once, and not after Profile.Heartbeat of
-// silence. A wrong report costs an election, nothing else. Suspect does not block.
+// Suspect tells the quorum that the named gateway's process has probably exited. If that gateway is the raft
+// leader, a successor is elected immediately instead of after Profile.Heartbeat of silence. A false report
+// costs only an election. Suspect does not block.
 //
-// Raft's voters refuse votes and pre-votes while they know a leader. So the candidate
-// uses the flag of a leadership transfer, which makes them vote nevertheless.
+// Voters reject votes and pre-votes while they know of a leader (Raft thesis, section 4.2.3), so the
+// candidate sets the leadership transfer flag, which makes them vote anyway.
 //
-// Candidates stand in the order of their names, Profile.Rank apart, so that they do
-// not split the vote. A gateway that has voted for an earlier candidate does not stand.
+// To avoid a split vote, candidates start their elections in name order, Profile.Rank apart. A gateway that
+// has voted for an earlier candidate does not start one.
 func (q *Quorum) Suspect(name string) {
 	r, ok := q.running()
 	if !ok || name == q.c.Name || !q.suspecting.CompareAndSwap(false, true) {
@@ -28,7 +28,7 @@ func (q *Quorum) Suspect(name string) {
 	})
 }
 
-// replaceLeader stands for election in place of the leader name, if no other gateway does before.
+// replaceLeader starts an election to replace the named leader, unless another gateway does so first.
 func (q *Quorum) replaceLeader(r *raft.Raft, name string) {
 	rank := q.rank(name)
 	if _, leader := r.LeaderWithID(); rank < 0 || leader != "" && string(leader) != name {
@@ -44,15 +44,14 @@ func (q *Quorum) replaceLeader(r *raft.Raft, name string) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), q.c.Profile.Heartbeat)
 	defer cancel()
-	q.c.Logger.Info("standing for election in place of the raft leader", "leader", name, "term", r.CurrentTerm())
+	q.c.Logger.Info("starting an election to replace the raft leader", "leader", name, "term", r.CurrentTerm())
 	if err := q.trans.startElection(ctx); err != nil {
-		q.c.Logger.Warn("could not stand for election", "error", err)
+		q.c.Logger.Warn("failed to start an election", "error", err)
 	}
 }
 
-// isNext reports whether no other candidate is about to replace the leader name. If
-// this gateway has refused a candidate with a shorter log, others may refuse it as
-// well. So only a granted vote is a reason to wait.
+// isNext reports whether no other candidate is about to replace the named leader. If this gateway rejected a
+// candidate for having a shorter log, others may reject it too, so only a granted vote is a reason to wait.
 func (q *Quorum) isNext(r *raft.Raft, name string) bool {
 	_, leader := r.LeaderWithID()
 	switch {
@@ -65,11 +64,11 @@ func (q *Quorum) isNext(r *raft.Raft, name string) bool {
 	return err == nil && voted < r.CurrentTerm()
 }
 
-// keyLastVoteTerm is raft's key for the term in which this gateway voted last.
+// keyLastVoteTerm is raft's key for the last term in which this gateway voted.
 var keyLastVoteTerm = []byte("LastVoteTerm")
 
-// rank returns this gateway's position among the voters without the gateway gone,
-// -1 if it is no voter.
+// rank returns this gateway's position among the voters, not counting the given one, or -1 if this gateway is
+// not a voter.
 func (q *Quorum) rank(gone string) int {
 	voters := votersOf(q.Servers())
 	slices.Sort(voters)

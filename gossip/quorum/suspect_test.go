@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// suspect calls Suspect for the old leader on all other gateways, and waits for another leader. Without Suspect that would
-// take at least Profile.Heartbeat.
+// suspect calls Suspect for the old leader on all other gateways and waits for a new leader. Without Suspect,
+// that would take at least Profile.Heartbeat.
 func (s *site) suspect(old string) (next string) {
 	s.t.Helper()
 	began, term := time.Now(), s.term()
@@ -42,7 +42,7 @@ func TestSuspect(t *testing.T) {
 	})
 }
 
-// The first candidate can't be reached either, so the second one leads.
+// The first candidate is unreachable too, so the second one becomes the leader.
 func TestSuspectWithoutFirstCandidate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, names(5)...)
@@ -55,7 +55,7 @@ func TestSuspectWithoutFirstCandidate(t *testing.T) {
 	})
 }
 
-// The first candidate lacks log entries, so the second one refuses it and leads.
+// The first candidate is missing log entries, so the second one rejects it and becomes the leader.
 func TestSuspectWithFirstCandidateBehind(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, names(3)...)
@@ -71,7 +71,7 @@ func TestSuspectWithFirstCandidateBehind(t *testing.T) {
 	})
 }
 
-// Without Suspect, another gateway leads after the heartbeat timeout.
+// Without Suspect, another gateway takes over after the heartbeat timeout.
 func TestLeaderWithoutSuspect(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, names(3)...)
@@ -81,7 +81,7 @@ func TestLeaderWithoutSuspect(t *testing.T) {
 	})
 }
 
-// Suspect for a leader that is alive causes one election.
+// Suspecting a leader that is alive causes exactly one election.
 func TestSuspectAliveLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, names(3)...)

@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raftTransport wraps raft's transport. It checks incoming requests before they reach
-// raft's main loop, and can make this gateway's raft stand for election.
+// raftTransport wraps raft's transport. It checks incoming requests before they reach raft's main loop, and
+// it can make the local raft start an election.
 type raftTransport struct {
 	*raft.NetworkTransport
 	in     chan raft.RPC
@@ -25,25 +25,24 @@ type raftTransport struct {
 
 // rpcFilter decides which requests reach raft. Quorum implements it.
 type rpcFilter interface {
-	// mayVote reports whether raft may decide about a vote. If not, term is the first term in which the
-	// candidate may request it again, or 0.
+	// mayVote reports whether raft may decide on a vote request. If not, term is the first term in which the
+	// candidate may ask again, or 0.
 	mayVote(ballot) (yes bool, term uint64)
-	// mayStand reports whether this gateway may stand for election in a term. first is the first term in
+	// mayStand reports whether this gateway may be a candidate in the given term. first is the first term in
 	// which it may.
 	mayStand(term uint64) (yes bool, first uint64)
 	compareEntries(*raft.AppendEntriesRequest) error
 	compareSnapshot(*raft.InstallSnapshotRequest) error
 	diverge(why error)
-	// follows reports whether this gateway's raft is a follower in a term.
+	// follows reports whether the local raft is a follower in the given term.
 	follows(term uint64) bool
-	// hasPassed reports whether this gateway's raft has reached a later term.
+	// hasPassed reports whether the local raft has moved on to a later term.
 	hasPassed(term uint64) bool
 }
 
-// rpcsInFlight is 1, which disables raft's pipelining. With pipelining, raft 1.8
-// deadlocks if a follower refuses one request while others are in flight
-// (hashicorp/raft#612). The leader then still sends heartbeats but commits nothing,
-// and can't be shut down.
+// rpcsInFlight is 1 to disable raft's pipelining. With pipelining, raft 1.8 deadlocks if a follower rejects
+// one request while others are in flight (hashicorp/raft#612). The leader then keeps sending heartbeats but
+// commits nothing and cannot be shut down.
 const rpcsInFlight = 1
 
 func newTransport(c *Config, s *streamLayer, book *addressBook, filter rpcFilter) *raftTransport {
@@ -54,7 +53,7 @@ func newTransport(c *Config, s *streamLayer, book *addressBook, filter rpcFilter
 	return t
 }
 
-// start starts the goroutines that pass requests and repeat heartbeats.
+// start starts the goroutines that relay requests and replay heartbeats.
 func (t *raftTransport) start() {
 	t.wg.Go(t.repeatHeartbeats)
 	t.wg.Go(func() {
@@ -69,10 +68,10 @@ func (t *raftTransport) start() {
 	})
 }
 
-// pass gives a request to raft, unless the rpcFilter refuses it.
+// pass relays a request to raft unless the rpcFilter rejects it.
 func (t *raftTransport) pass(rpc raft.RPC) {
-	if b, ok := ballotOf(&rpc); ok { // in a goroutine: mayVote may send requests to other gateways
-		t.heartbeats.resume(raft.ServerID(b.candidate)) // the candidate misses its leader, which may be this gateway
+	if b, ok := ballotOf(&rpc); ok { // handled in a goroutine because mayVote may query other gateways
+		t.heartbeats.resume(raft.ServerID(b.candidate)) // the candidate has not heard from its leader, which may be this gateway
 		t.wg.Go(func() {
 			if !t.refusesVote(&rpc, b) {
 				t.hand(rpc)
@@ -96,8 +95,9 @@ func (t *raftTransport) hand(rpc raft.RPC) {
 	}
 }
 
-// RequestVote implements raft.Transport. It prevents this gateway from standing in a term in which it may
-// have voted. In this case it answers with the first term that is safe, and raft continues from there.
+// RequestVote implements raft.Transport. It keeps this gateway from being a candidate in a term in which it
+// may already have voted. In that case it responds locally with the first safe term, and raft continues from
+// there.
 func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
 	if yes, term := t.filter.mayStand(r.Term); !yes {
 		*a = raft.RequestVoteResponse{RPCHeader: rpcHeader, Term: term}
@@ -105,13 +105,14 @@ func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *
 	}
 	err := t.NetworkTransport.RequestVote(id, to, r, a)
 	if err == nil && a.Granted {
-		t.heartbeats.noteAnswer(id, r.Term) // the first answer of a distant follower would come after the end of the lease
+		t.heartbeats.noteAnswer(id, r.Term) // a distant follower's first response would otherwise arrive after the lease has expired
 	}
 	return err
 }
 
-// errFormerTerm ends a request that raft has made for a term in which this gateway led. Such a request has the present
-// commit index, so its receiver would take it for a contradiction: see compareFormer.
+// errFormerTerm aborts a request that raft issued for an earlier term in which this gateway was the leader.
+// Such a request carries the current commit index, so the receiver would mistake it for a diverged log; see
+// compareFormer.
 var errFormerTerm = errors.New("this gateway is in a later term")
 
 // InstallSnapshot implements raft.Transport.
@@ -122,13 +123,13 @@ func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress,
 	return t.NetworkTransport.InstallSnapshot(id, to, r, a, data)
 }
 
-// startElection makes this gateway's raft stand for election at once, like the target of a
-// leadership transfer. The other voters then vote although they know a leader.
+// startElection makes the local raft start an election immediately, as if it were the target of a leadership
+// transfer (Raft thesis, section 3.10). The other voters then vote even though they know of a leader.
 func (t *raftTransport) startElection(ctx context.Context) error {
 	return t.callOwn(ctx, &raft.TimeoutNowRequest{RPCHeader: rpcHeader})
 }
 
-// callOwn gives a request to this gateway's raft, and waits for the answer.
+// callOwn sends a request to the local raft and waits for the response.
 func (t *raftTransport) callOwn(ctx context.Context, request any) error {
 	answered := make(chan raft.RPCResponse, 1)
 	select {

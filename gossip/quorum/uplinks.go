@@ -8,9 +8,8 @@ import (
 	"cistern/gossip/controller"
 )
 
-// uplinks has the state of each gateway's uplink, and the time of its last change.
-// Every gateway tracks it, so that a new raft leader knows how long each state has
-// lasted.
+// uplinks holds the state of each gateway's uplink and the time at which it last changed. Every gateway
+// tracks this, so that a new raft leader knows how long each state has lasted.
 type uplinks map[string]uplink
 
 type uplink struct {
@@ -18,16 +17,15 @@ type uplink struct {
 	since time.Time
 }
 
-// uplinkUp in gossip.Meta.Uplink means that the centre has recently answered. ""
-// means that the gateway has not tried yet, and every other value but uplinkStandby
-// that its uplink does not work.
+// Values of gossip.Meta.Uplink. uplinkUp means that the upstream responded recently, and "" means that the
+// gateway has not tried to connect yet. Any other value except uplinkStandby means that the uplink is down.
 const (
 	uplinkUp      = "up"
 	uplinkStandby = "standby"
 )
 
-// update updates the states from gossip. Gateways that are absent are deleted: their
-// last state is outdated when they come back.
+// update refreshes the states from gossip. It deletes absent gateways, because their last state will be stale
+// by the time they come back.
 func (u uplinks) update(now time.Time, members []gossip.Member) {
 	here := map[string]bool{}
 	for _, m := range members {
@@ -49,7 +47,7 @@ func (u uplinks) update(now time.Time, members []gossip.Member) {
 	maps.DeleteFunc(u, func(name string, _ uplink) bool { return !here[name] })
 }
 
-// of returns the state of a gateway's uplink, and how long it has lasted.
+// of returns the state of a gateway's uplink and how long it has been in that state.
 func (u uplinks) of(now time.Time, name string) (controller.Uplink, time.Duration) {
 	one, ok := u[name]
 	if !ok {

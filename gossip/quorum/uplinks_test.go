@@ -8,8 +8,8 @@ import (
 	"cistern/gossip/controller"
 )
 
-// The age of an uplink state begins when the state changes, or when the gateway returns. "none" and "connecting" are the same
-// state.
+// The age of an uplink state resets when the state changes or the gateway comes back. "none" and "connecting"
+// count as the same state.
 func TestUplinks(t *testing.T) {
 	u, now := uplinks{}, time.Now()
 	member := func(state gossip.State, uplink string) []gossip.Member {
@@ -19,7 +19,7 @@ func TestUplinks(t *testing.T) {
 		name    string
 		members []gossip.Member
 		want    controller.Uplink
-		age     time.Duration // in seconds: one passes before each step
+		age     time.Duration // in seconds; one second passes before each step
 	}{
 		{"no state yet", member(gossip.Alive, ""), controller.UplinkUnknown, 0},
 		{"none", member(gossip.Alive, "none"), controller.UplinkDown, 0},

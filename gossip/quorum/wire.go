@@ -11,24 +11,24 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// requestKind is the kind of a request of ProtocolQuorum.
+// requestKind is the kind of a ProtocolQuorum request.
 //
-// A frame of this protocol has its length (4 bytes), then msgpack. Answers come in any
-// order and have the ID of their request. Fields are added and never renamed. A request
-// of an unknown kind is answered with statusUnknownKind.
+// A frame consists of a 4-byte length followed by a msgpack value. Responses can arrive in any order and
+// carry the ID of their request. Fields may be added, but their keys never change. A request of an unknown
+// kind gets a statusUnknownKind response.
 type requestKind uint8
 
 const (
-	kindPropose requestKind = 1 // Change; answered with Result
-	kindInvite  requestKind = 2 // Invite; answered with statusOK or statusRefused
-	kindStatus  requestKind = 3 // answered with Applied, Last, Site and Removed
+	kindPropose requestKind = 1 // carries Change; the response has Result
+	kindInvite  requestKind = 2 // carries Invite; the response is statusOK or statusRefused
+	kindStatus  requestKind = 3 // the response has Applied, Last, Site and Removed
 )
 
 type answerStatus uint8
 
 const (
 	statusOK             answerStatus = 0
-	statusNotLeader      answerStatus = 1 // the change was not made
+	statusNotLeader      answerStatus = 1 // the change was not applied
 	statusUnknownOutcome answerStatus = 2
 	statusRefused        answerStatus = 3
 	statusUnknownKind    answerStatus = 4
@@ -37,10 +37,10 @@ const (
 type request struct {
 	ID     uint64      `msgpack:"i"`
 	Kind   requestKind `msgpack:"k"`
-	WaitMS int64       `msgpack:"w,omitempty"` // how long the client waits
+	WaitMS int64       `msgpack:"w,omitempty"` // how long the client will wait, in milliseconds
 	Change []byte      `msgpack:"c,omitempty"`
 	Invite *promise    `msgpack:"v,omitempty"`
-	// Index and Term identify an entry of the client's log; see Quorum.lastCommitted.
+	// Index and Term identify an entry in the client's log; see Quorum.lastCommitted.
 	Index uint64 `msgpack:"x,omitempty"`
 	Term  uint64 `msgpack:"t,omitempty"`
 }
@@ -55,12 +55,12 @@ type answer struct {
 	// LastTerm is the term of Last.
 	LastTerm uint64 `msgpack:"lt,omitempty"`
 	Site     string `msgpack:"site,omitempty"`
-	Removed  bool   `msgpack:"gone,omitempty"`  // the client was removed from Site; only set by the raft leader
-	Complete bool   `msgpack:"all,omitempty"`   // with Removed: no partition has had an unclean election
-	Diverged bool   `msgpack:"other,omitempty"` // with Removed: the site never had the entry in the request
+	Removed  bool   `msgpack:"gone,omitempty"`  // the client was removed from Site; set only by the raft leader
+	Complete bool   `msgpack:"all,omitempty"`   // only with Removed: no partition has had an unclean election
+	Diverged bool   `msgpack:"other,omitempty"` // only with Removed: the site never had the entry named in the request
 }
 
-// wait returns the time limit for answering r, at most forwardTimeoutMax.
+// wait returns the timeout for responding to r, which is at most forwardTimeoutMax.
 func (r *request) wait() time.Duration {
 	if ms := r.WaitMS; ms > 0 && ms < forwardTimeoutMax.Milliseconds() {
 		return time.Duration(ms) * time.Millisecond
@@ -68,7 +68,7 @@ func (r *request) wait() time.Duration {
 	return forwardTimeoutMax
 }
 
-// appendFrame appends the frame of v to dst.
+// appendFrame encodes v as a frame and appends it to dst.
 func appendFrame(dst []byte, v any) ([]byte, error) {
 	b, err := msgpack.Marshal(v)
 	if err != nil {
@@ -80,7 +80,7 @@ func appendFrame(dst []byte, v any) ([]byte, error) {
 	return append(binary.BigEndian.AppendUint32(dst, uint32(len(b))), b...), nil
 }
 
-// readFrame reads one frame into v. It checks the length before it allocates memory.
+// readFrame reads one frame into v. It validates the length before allocating memory.
 func readFrame(r io.Reader, v any) error {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -88,7 +88,7 @@ func readFrame(r io.Reader, v any) error {
 	}
 	n := binary.BigEndian.Uint32(head[:])
 	if n == 0 || n > frameBytesMax {
-		return fmt.Errorf("frame of %d bytes, allowed are 1 to %d", n, frameBytesMax)
+		return fmt.Errorf("frame of %d bytes, want 1 to %d", n, frameBytesMax)
 	}
 	b := make([]byte, n)
 	if _, err := io.ReadFull(r, b); err != nil {

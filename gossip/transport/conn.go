@@ -7,22 +7,23 @@ import (
 	"time"
 )
 
-// SilenceMax is the time after which TCP closes a connection whose peer does not answer. It holds for unacknowledged
-// data and for idle connections.
+// SilenceMax is how long TCP waits for an unresponsive peer before it closes the connection. It applies both
+// to unacknowledged data and to idle connections.
 const SilenceMax = 8 * time.Second
 
-// keepAlive sends the first probe after 5 s without data, then one every second.
+// keepAlive sends the first probe after 5 s of idleness and then one per second.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: time.Second, Count: 3}
 
-// conn is an accepted TCP connection, below TLS. The port and the listener count it until it is closed.
+// conn is an accepted TCP connection, underneath TLS. It counts toward the limits of the port and the
+// listener until it is closed.
 type conn struct {
 	*net.TCPConn
 	host netip.Addr
 
 	closing sync.Once
-	forget  func() // removes it from Port.conns
+	forget  func() // removes the connection from Port.conns
 	mu      sync.Mutex
-	release func() // removes it from the listener's count; nil before the listener has it
+	release func() // decrements the listener's count; nil until the listener has the connection
 	closed  bool
 }
 
@@ -48,7 +49,7 @@ func (c *conn) Close() error {
 	return err
 }
 
-// onClose calls f when c is closed, or at once if c is closed already.
+// onClose arranges for f to be called when c is closed. If c is already closed, it calls f immediately.
 func (c *conn) onClose(f func()) {
 	c.mu.Lock()
 	closed := c.closed

@@ -14,11 +14,12 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Dial connects to another gateway's site port, for at most HandshakeTime. The error is syscall.ECONNREFUSED if no
-// process listens there, sitekey.ErrKeysDiffer if it has another site key, and ErrUnknownProtocol if it does not serve
-// the protocol.
+// Dial connects to another gateway's site port, waiting at most HandshakeTime. The address may belong to a
+// different gateway than the caller expects; [DialGateway] checks for that.
 //
-// Another gateway than expected may have the address: see DialGateway.
+// The error wraps syscall.ECONNREFUSED if no process is listening there, [sitekey.ErrKeysDiffer] if the peer
+// has a different site key, [ErrUnknownProtocol] if it does not serve the protocol, and [net.ErrClosed] if p
+// is closed. Other errors come from the network or from ctx.
 func (p *Port) Dial(ctx context.Context, addr, protocol string) (net.Conn, error) {
 	p.mu.Lock()
 	closed := p.closed
@@ -33,10 +34,12 @@ func (p *Port) Dial(ctx context.Context, addr, protocol string) (net.Conn, error
 	return c, err
 }
 
-// ErrOtherGateway means that another gateway answers at an address. A DHCP server may have reassigned it.
+// ErrOtherGateway means that a different gateway responded at the address, for example because a DHCP server
+// reassigned it.
 var ErrOtherGateway = errors.New("another gateway has its address")
 
-// DialGateway calls dial, which is Port.Dial except in tests, and checks that the gateway with that name answers.
+// DialGateway calls dial, which is [Port.Dial] except in tests, and verifies that the peer is the named
+// gateway. It returns [ErrOtherGateway] if it is not, and otherwise any error from dial.
 func DialGateway(ctx context.Context, dial func(ctx context.Context, addr, protocol string) (net.Conn, error), name, addr, protocol string) (net.Conn, error) {
 	c, err := dial(ctx, addr, protocol)
 	if err != nil {
@@ -49,14 +52,15 @@ func DialGateway(ctx context.Context, dial func(ctx context.Context, addr, proto
 	return c, nil
 }
 
-// Dialer connects to site ports. An operator's machine uses it without a Port.
+// Dialer connects to site ports. An operator's workstation uses one without a Port.
 type Dialer struct {
-	keys  []credentials // the newest first
-	limit time.Duration // of a handshake: HandshakeTime, except in tests
+	keys  []credentials // newest first
+	limit time.Duration // handshake timeout; HandshakeTime except in tests
 }
 
-// NewDialer returns a dialer whose certificate has the given name. The name should differ from those of gateways. The dialer
-// tries the older keys after the first.
+// NewDialer returns a dialer whose certificate has the given name, which should not be the name of a gateway.
+// The dialer tries key first and then the older keys. NewDialer fails if [sitekey.CheckName] rejects the
+// name.
 func NewDialer(key sitekey.Key, name string, older ...sitekey.Key) (*Dialer, error) {
 	_, own, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -65,8 +69,8 @@ func NewDialer(key sitekey.Key, name string, older ...sitekey.Key) (*Dialer, err
 	return NewDialerOf(own, name, append([]sitekey.Key{key}, older...))
 }
 
-// NewDialerOf is like NewDialer. On each connection it also proves to have a private key: see sitekey.PeerKey. The newest site
-// key is first.
+// NewDialerOf is like [NewDialer], but on every connection the dialer also proves possession of the given
+// private key; see [sitekey.PeerKey]. The site keys must be ordered newest first.
 func NewDialerOf(own ed25519.PrivateKey, name string, keys []sitekey.Key) (*Dialer, error) {
 	d := &Dialer{limit: HandshakeTime}
 	for _, k := range keys {
@@ -84,7 +88,7 @@ func (d *Dialer) Dial(ctx context.Context, addr, protocol string) (net.Conn, err
 	return d.dial(ctx, addr, protocol, segmentBytes)
 }
 
-// dial connects with TCP segments of at most that many bytes.
+// dial connects with a TCP maximum segment size of segment bytes.
 func (d *Dialer) dial(ctx context.Context, addr, protocol string, segment int) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.limit)
 	defer cancel()
@@ -124,13 +128,14 @@ func (c *credentials) dial(ctx context.Context, addr, protocol string, segment i
 	return t, nil
 }
 
-// isRemoteALPN reports whether err is the TLS alert for an unknown protocol. crypto/tls does not export its type.
+// isRemoteALPN reports whether err is the TLS alert for an unknown protocol. It matches the text because
+// crypto/tls does not export the type.
 func isRemoteALPN(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "remote error" && strings.HasSuffix(op.Err.Error(), "no application protocol")
 }
 
-// PeerName returns the gateway name in the peer's certificate, or "" if c is not a connection of a site port.
+// PeerName returns the gateway name in the peer's certificate, or "" if c is not a site port connection.
 func PeerName(c net.Conn) string {
 	for {
 		switch x := c.(type) {

@@ -11,8 +11,9 @@ import (
 // guestProtocol returns the protocol of the listener for a guest key.
 func guestProtocol(key sitekey.Key) string { return "cistern-guest-" + key.Fingerprint() }
 
-// GuestListener returns a listener for peers that have another key than the site's. The handshake is the same as with the
-// site's key, and authenticates both sides. The key opens no other listener, and nothing once this one is closed.
+// GuestListener returns a listener for peers that have a guest key instead of the site key. The handshake is
+// the same as with the site key and authenticates both sides. The guest key grants access only to this
+// listener, and only until it is closed. GuestListener fails only if it cannot create a certificate.
 func (p *Port) GuestListener(key sitekey.Key) (net.Listener, error) {
 	config, err := key.TLS("host")
 	if err != nil {
@@ -22,8 +23,8 @@ func (p *Port) GuestListener(key sitekey.Key) (net.Listener, error) {
 	return p.listener(guestProtocol(key), config), nil
 }
 
-// DialGuest connects to the GuestListener of a key. If there is none, the error is ErrUnknownProtocol or
-// sitekey.ErrKeysDiffer.
+// DialGuest connects to the GuestListener for key. It returns [ErrUnknownProtocol] or [sitekey.ErrKeysDiffer]
+// if there is no such listener. Other errors come from the network or from ctx.
 func DialGuest(ctx context.Context, addr string, key sitekey.Key) (net.Conn, error) {
 	d, err := NewDialer(key, "guest")
 	if err != nil {

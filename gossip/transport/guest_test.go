@@ -8,7 +8,8 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// A guest's key opens only its listener, and only while that is open. The site's key does not open it.
+// A guest key grants access only to its own listener, and only while that listener is open. The site key does
+// not grant access to it.
 func TestGuest(t *testing.T) {
 	site, guest, other := newKey(t), newKey(t), newKey(t)
 	p, _ := start(t, site, "a")
@@ -30,16 +31,16 @@ func TestGuest(t *testing.T) {
 		return err == nil
 	}
 	if !isServed(DialGuest(t.Context(), p.Addr().String(), guest)) {
-		t.Error("the guest is not served")
+		t.Error("the guest was not served")
 	}
-	// Each client trusts the port, and offers the protocols that may select its key.
+	// Each client trusts the port and offers the protocols that could select its key.
 	for name, test := range map[string]struct {
 		key            sitekey.Key
 		protocol, also string
 	}{
-		"guest at the members' protocol": {guest, "members", guestProtocol(guest)},
-		"member at the guest's protocol": {site, guestProtocol(guest), keyProtocol + site.Fingerprint()},
-		"guest at another guest's":       {guest, guestProtocol(other), keyProtocol + guest.Fingerprint()},
+		"guest using the members' protocol":    {guest, "members", guestProtocol(guest)},
+		"member using the guest's protocol":    {site, guestProtocol(guest), keyProtocol + site.Fingerprint()},
+		"guest using another guest's protocol": {guest, guestProtocol(other), keyProtocol + guest.Fingerprint()},
 	} {
 		config, err := test.key.TLS("b")
 		if err != nil {
@@ -47,7 +48,7 @@ func TestGuest(t *testing.T) {
 		}
 		config.InsecureSkipVerify = true
 		if isServed((&credentials{config, test.also}).dial(t.Context(), p.Addr().String(), test.protocol, segmentBytes)) {
-			t.Errorf("%s is served", name)
+			t.Errorf("%s was served", name)
 		}
 	}
 	listeners[0].Close()

@@ -13,7 +13,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// admit adds a new connection to the pending ones. It returns nil if the port is closed.
+// admit registers a new connection as pending. It returns nil if the port is closed.
 func (p *Port) admit(raw *net.TCPConn) *conn {
 	c := newConn(raw)
 	p.mu.Lock()
@@ -31,14 +31,14 @@ func (p *Port) admit(raw *net.TCPConn) *conn {
 	p.mu.Unlock()
 
 	if evicted := p.pending.add(c); evicted != nil {
-		p.stats.evicted.Add(1) // before Close: tests read the count when the connection ends
+		p.stats.evicted.Add(1) // before Close, because tests read the count as soon as the connection closes
 		evicted.Close()
 		p.logLimited(slog.LevelWarn, "too many unauthenticated connections to the site port", "address", evicted.host)
 	}
 	return c
 }
 
-// handshake authenticates c, and gives it to the listener of its protocol.
+// handshake authenticates c and delivers it to the listener for its protocol.
 func (p *Port) handshake(ctx context.Context, c *conn) {
 	t, err := p.authenticate(ctx, c)
 	p.pending.remove(c)
@@ -46,7 +46,7 @@ func (p *Port) handshake(ctx context.Context, c *conn) {
 		err = p.deliver(t, c)
 	}
 	if err != nil {
-		p.countRefused(ctx, c, err) // before Close: tests read the count when the connection ends
+		p.countRefused(ctx, c, err) // before Close, because tests read the count as soon as the connection closes
 		c.Close()
 	}
 }
@@ -64,8 +64,8 @@ func (p *Port) authenticate(ctx context.Context, c *conn) (*tls.Conn, error) {
 	return t, c.SetDeadline(time.Time{})
 }
 
-// configFor returns the TLS configuration for a client that offers these protocols. The key of a guest listener opens only
-// that listener, and the site's key opens all but those.
+// configFor returns the TLS configuration for a client that offers the given protocols. A guest key grants
+// access only to its own listener, and the site key grants access to all listeners except those for guests.
 func (p *Port) configFor(offered []string) *tls.Config {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -81,8 +81,8 @@ func (p *Port) configFor(offered []string) *tls.Config {
 	return config
 }
 
-// deliver queues t for Accept. It returns ErrUnknownProtocol if the peer has named no protocol, or if the listener was
-// closed during the handshake.
+// deliver queues t for Accept. It returns ErrUnknownProtocol if the peer did not name a protocol or the
+// listener was closed during the handshake.
 func (p *Port) deliver(t *tls.Conn, c *conn) error {
 	p.mu.Lock()
 	l := p.listeners[t.ConnectionState().NegotiatedProtocol]
@@ -93,17 +93,17 @@ func (p *Port) deliver(t *tls.Conn, c *conn) error {
 	return l.offer(t, c)
 }
 
-// countRefused counts and logs the reason for which c was refused.
+// countRefused counts and logs the reason why c was rejected.
 func (p *Port) countRefused(ctx context.Context, c *conn, err error) {
 	switch {
-	case ctx.Err() != nil, errors.Is(err, net.ErrClosed): // the port closes, or c was evicted and is counted there
-	case errors.Is(err, io.EOF): // a port scan, or a health check
+	case ctx.Err() != nil, errors.Is(err, net.ErrClosed): // the port is closing, or c was evicted and already counted
+	case errors.Is(err, io.EOF): // a port scan or a health check
 	case errors.Is(err, sitekey.ErrKeysDiffer):
 		p.stats.otherKey.Add(1)
-		p.logLimited(slog.LevelInfo, "refused a connection to the site port: another site key", "address", c.host, "error", err)
+		p.logLimited(slog.LevelInfo, "rejected a connection to the site port: site key mismatch", "address", c.host, "error", err)
 	case errors.Is(err, errFull):
 		p.stats.full.Add(1)
-		p.logLimited(slog.LevelWarn, "refused a connection to the site port", "address", c.host, "error", err)
+		p.logLimited(slog.LevelWarn, "rejected a connection to the site port", "address", c.host, "error", err)
 	default:
 		p.stats.invalid.Add(1)
 		p.log().Debug("a connection to the site port failed", "address", c.host, "error", err)

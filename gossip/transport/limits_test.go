@@ -29,7 +29,7 @@ func TestGarbage(t *testing.T) {
 	mustDial(t, a, b, "one")
 }
 
-// Connections that send nothing replace each other. They keep out no gateway.
+// Connections that send nothing evict each other and cannot lock out a gateway.
 func TestFloodOfSilentConnections(t *testing.T) {
 	a, b := startPair(t)
 	go serveName(b.Listener("one"))
@@ -37,7 +37,7 @@ func TestFloodOfSilentConnections(t *testing.T) {
 	for range flood {
 		dialTCP(t, b)
 		if n := b.Stats().Handshakes; n > HandshakesMax {
-			t.Fatalf("%d handshakes at once, want at most %d", n, HandshakesMax)
+			t.Fatalf("%d concurrent handshakes, want at most %d", n, HandshakesMax)
 		}
 	}
 	for range 5 {
@@ -46,7 +46,7 @@ func TestFloodOfSilentConnections(t *testing.T) {
 			t.Errorf("got %q, want \"tcp a\"", got)
 		}
 	}
-	// HandshakesMax of the flood stay, less one that the first gateway replaced.
+	// HandshakesMax connections from the flood remain, minus the one that the first gateway evicted.
 	if n := b.Stats().Evicted; n != flood-HandshakesMax+1 {
 		t.Errorf("%d evicted, want %d", n, flood-HandshakesMax+1)
 	}
@@ -62,7 +62,7 @@ func TestEvictionByAddress(t *testing.T) {
 		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(ip)}}
 		c, err := d.Dial("tcp", ln.Addr().String())
 		if err != nil {
-			t.Skipf("no second loopback address here: %v", err)
+			t.Skipf("no second loopback address on this host: %v", err)
 		}
 		t.Cleanup(func() { c.Close() })
 		raw, err := ln.Accept()
@@ -79,7 +79,7 @@ func TestEvictionByAddress(t *testing.T) {
 	g.add(first)
 	for range HandshakesMax - 2 {
 		if g.add(from("127.0.0.3")) != nil {
-			t.Fatal("evicted although there was room")
+			t.Fatal("evicted a connection below the limit")
 		}
 	}
 	if got := g.add(from("127.0.0.4")); got != first {
@@ -97,13 +97,13 @@ func TestListenerLimits(t *testing.T) {
 	l := b.Listener("one").(*listener)
 
 	l.mu.Lock()
-	l.open = ConnectionsMax // as if the maximum were open
+	l.open = ConnectionsMax // simulate the maximum number of open connections
 	l.mu.Unlock()
 	c := mustDial(t, a, b, "one")
 	if _, err := c.Read(make([]byte, 1)); err == nil {
 		t.Error("a connection above ConnectionsMax was served")
 	}
-	await.True(t, func() bool { return b.Stats().Full == 1 }, "the refusal to be counted")
+	await.True(t, func() bool { return b.Stats().Full == 1 }, "the rejection to be counted")
 
 	l.mu.Lock()
 	l.open = 0
@@ -111,9 +111,9 @@ func TestListenerLimits(t *testing.T) {
 	for range PendingMax {
 		mustDial(t, a, b, "one")
 	}
-	await.True(t, func() bool { return len(l.queue) == PendingMax }, "all in the queue")
+	await.True(t, func() bool { return len(l.queue) == PendingMax }, "all connections to be queued")
 	mustDial(t, a, b, "one")
-	await.True(t, func() bool { return b.Stats().Full == 2 }, "the next connection to be refused")
+	await.True(t, func() bool { return b.Stats().Full == 2 }, "the next connection to be rejected")
 
 	got, err := l.Accept()
 	if err != nil {
@@ -147,5 +147,5 @@ func TestHandshakeTimeout(t *testing.T) {
 	if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("the connection is still open")
 	}
-	await.True(t, func() bool { s := b.Stats(); return s.Invalid == 1 && s.Connections == 0 }, "the refusal to be counted")
+	await.True(t, func() bool { s := b.Stats(); return s.Invalid == 1 && s.Connections == 0 }, "the rejection to be counted")
 }

@@ -13,17 +13,18 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Sizes of TCP segments. Tunnels and modems often take packets of less than 1,500 bytes, and firewalls drop the ICMP
-// message that says so. Then TCP repeats a large segment for ever, while small ones pass.
+// TCP maximum segment sizes. Tunnels and modems often have an MTU below 1,500 bytes, and firewalls drop the
+// ICMP message that would report this. TCP then retransmits a large segment forever, while small ones get
+// through.
 const (
-	segmentBytes      = 1220 // fits into 1,280 bytes, which each link of IPv6 has to take
-	SmallSegmentBytes = 536  // fits into the 576 bytes of IPv4
+	segmentBytes      = 1220 // fits in 1,280 bytes, the minimum MTU of IPv6
+	SmallSegmentBytes = 536  // fits in the 576 bytes that IPv4 guarantees
 )
 
-// LimitSegments is a Control function for a net.Dialer. It keeps the packets of both directions at 1,280 bytes or less.
+// LimitSegments is a Control function for a net.Dialer. It limits packets to 1,280 bytes in both directions.
 var LimitSegments = limitSegments(segmentBytes)
 
-// SmallSegments is LimitSegments for packets of 576 bytes.
+// SmallSegments is like LimitSegments but limits packets to 576 bytes.
 var SmallSegments = limitSegments(SmallSegmentBytes)
 
 func limitSegments(bytes int) func(network, address string, c syscall.RawConn) error {
@@ -32,29 +33,30 @@ func limitSegments(bytes int) func(network, address string, c syscall.RawConn) e
 			return nil
 		}
 		return c.Control(func(fd uintptr) {
-			_ = sys.LimitSegments(fd, bytes) // most links work without it
+			_ = sys.LimitSegments(fd, bytes) // best effort; most links work without it
 		})
 	}
 }
 
-// errHandshake means that a TCP connection was made, but its TLS handshake got no answer in time. The handshake has the
-// first large packets of both directions.
-var errHandshake = errors.New("connected, but no answer to the TLS handshake")
+// errHandshake means that a TCP connection was established but the TLS handshake timed out. The handshake
+// carries the first large packets in each direction.
+var errHandshake = errors.New("connected, but no response to the TLS handshake")
 
-// Link is the state of the way from this gateway to the site port of another one. The zero value works.
+// Link is the state of the network path from this gateway to another gateway's site port. The zero value is a
+// working link.
 type Link struct {
-	IsBroken   bool // no connection can be made
-	LosesLarge bool // small packets pass, large ones vanish; unless IsBroken, Dial avoids large ones
+	IsBroken   bool // no connection can be established
+	LosesLarge bool // small packets get through but large ones are dropped; unless the link is broken, Dial avoids large ones
 }
 
-// links has the results of dials and probes, by address.
+// links holds the results of dials and probes, by address.
 type links struct {
 	mu      sync.Mutex
-	dialing map[string]time.Time // the start of the first dial after the last one that was answered
+	dialing map[string]time.Time // start time of the first dial since the last one that got a response
 	small   map[string]bool      // Link.LosesLarge
 }
 
-// noteDial notes the start of a dial, and returns the size of its segments.
+// noteDial records the start of a dial and returns the segment size to use.
 func (l *links) noteDial(addr string) (segment int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -73,7 +75,8 @@ func (l *links) noteAnswer(addr string) {
 	delete(l.dialing, addr)
 }
 
-// NeedsProbe reports whether dials to an address have had no answer for a second, or use small packets.
+// NeedsProbe reports whether dials to addr have gone without a response for a second or are using small
+// packets.
 func (p *Port) NeedsProbe(addr string) bool {
 	p.links.mu.Lock()
 	defer p.links.mu.Unlock()
@@ -81,8 +84,9 @@ func (p *Port) NeedsProbe(addr string) bool {
 	return ok && time.Since(began) >= time.Second || p.links.small[addr]
 }
 
-// Probe tests the link to another site port by a connection for protocol. If large packets vanish it tries again with
-// small ones, and Dial uses those until a later Probe finds the link repaired. timeout is for each attempt.
+// Probe tests the link to another site port by connecting with the given protocol. If large packets are
+// dropped, it retries with small ones, and Dial keeps using small packets until a later Probe finds that the
+// link has recovered. The timeout applies to each attempt.
 func (p *Port) Probe(ctx context.Context, addr, protocol string, timeout time.Duration) Link {
 	try := func(segment int) error {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -107,7 +111,7 @@ func (p *Port) Probe(ctx context.Context, addr, protocol string, timeout time.Du
 	return Link{IsBroken: !isAnswer(err), LosesLarge: losesLarge}
 }
 
-// isAnswer reports whether the result of a dial has come from a site port.
+// isAnswer reports whether the result of a dial shows that a site port responded.
 func isAnswer(err error) bool {
 	return err == nil || errors.Is(err, ErrUnknownProtocol) || errors.Is(err, sitekey.ErrKeysDiffer)
 }

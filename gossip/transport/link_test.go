@@ -16,14 +16,14 @@ func TestProbeNamesTheFault(t *testing.T) {
 	b.Listener("p")
 	for _, protocol := range []string{"p", "not served yet"} {
 		if got := a.Probe(t.Context(), b.Addr().String(), protocol, await.Limit); got != (Link{}) {
-			t.Errorf("protocol %q: got %+v, want a link that works", protocol, got)
+			t.Errorf("protocol %q: got %+v, want a working link", protocol, got)
 		}
 	}
 	if got := a.Probe(t.Context(), porttest.Reserve(t), "p", await.Limit); got != (Link{IsBroken: true}) {
 		t.Errorf("closed port: got %+v, want a broken link", got)
 	}
 
-	// The kernel accepts connections, and the handshake gets no answer.
+	// The kernel accepts connections, but nothing responds to the handshake.
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

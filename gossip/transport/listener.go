@@ -13,21 +13,21 @@ import (
 // errFull means that a protocol has reached ConnectionsMax or PendingMax.
 var errFull = errors.New("too many connections")
 
-// listener accepts the connections of one protocol.
+// listener accepts the connections for one protocol.
 type listener struct {
 	port     *Port
 	protocol string
-	guests   *tls.Config    // nil if the peers have the site's key; see GuestListener
-	queue    chan *tls.Conn // at most PendingMax; only offer sends, and holds mu
-	done     chan struct{}  // closed by end
+	guests   *tls.Config    // nil if peers use the site key; see GuestListener
+	queue    chan *tls.Conn // holds at most PendingMax; only offer sends, with mu held
+	done     chan struct{}  // closed when the listener is closed
 
 	mu    sync.Mutex
 	ended bool
-	open  int // connections in queue, and accepted ones that are not closed
+	open  int // connections that are queued, or accepted and not yet closed
 }
 
-// Listener returns the listener of a protocol: always the same one until it is closed. Connections for protocols
-// without a listener are refused.
+// Listener returns the listener for a protocol. Repeated calls return the same listener until it is closed.
+// Connections for a protocol that has no listener are rejected.
 func (p *Port) Listener(protocol string) net.Listener { return p.listener(protocol, nil) }
 
 func (p *Port) listener(protocol string, guests *tls.Config) net.Listener {
@@ -45,9 +45,10 @@ func (p *Port) listener(protocol string, guests *tls.Config) net.Listener {
 	return l
 }
 
-// Accept waits for the next connection: a *tls.Conn whose handshake is complete.
+// Accept waits for the next connection, which is a *tls.Conn that has completed its handshake. It returns
+// [net.ErrClosed] once the listener is closed.
 func (l *listener) Accept() (net.Conn, error) {
-	if retry.IsReady(l.done) { // checked first, since the queue may still have connections
+	if retry.IsReady(l.done) { // checked first because the queue may still hold connections
 		return nil, l.errClosed()
 	}
 	select {
@@ -85,17 +86,17 @@ func (l *listener) end() {
 		return
 	}
 	close(l.done)
-	for { // offer sends nothing once ended is set
+	for { // offer sends nothing once the listener is marked closed
 		select {
 		case t := <-l.queue:
-			t.NetConn().Close() // without a TLS alert, which could block
+			t.NetConn().Close() // skip the TLS alert, which could block
 		default:
 			return
 		}
 	}
 }
 
-// offer queues t for Accept, and counts c until it is closed.
+// offer queues t for Accept and counts c until it is closed.
 func (l *listener) offer(t *tls.Conn, c *conn) error {
 	l.mu.Lock()
 	switch {
@@ -107,12 +108,12 @@ func (l *listener) offer(t *tls.Conn, c *conn) error {
 		return fmt.Errorf("%w for %s: %d are open", errFull, l.protocol, l.open)
 	case len(l.queue) == PendingMax:
 		defer l.mu.Unlock()
-		return fmt.Errorf("%w for %s: %d wait to be accepted", errFull, l.protocol, PendingMax)
+		return fmt.Errorf("%w for %s: %d are waiting to be accepted", errFull, l.protocol, PendingMax)
 	}
 	l.open++
-	l.queue <- t // does not block: only offer sends, and it has checked the length
+	l.queue <- t // cannot block, because only offer sends and it has checked the length
 	l.mu.Unlock()
-	c.onClose(l.released) // after Unlock, since it may call released at once
+	c.onClose(l.released) // after Unlock, because it may call the function immediately
 	return nil
 }
 

@@ -6,14 +6,15 @@ import (
 	"sync"
 )
 
-// pendingConns has the connections that are not authenticated yet, the oldest first: at most HandshakesMax.
+// pendingConns holds the connections that are not yet authenticated, oldest first. There are at most
+// HandshakesMax.
 type pendingConns struct {
 	mu      sync.Mutex
 	waiting []*conn
 }
 
-// add adds c. If there are too many, it removes and returns the oldest connection of the address that has the most.
-// The caller closes it.
+// add adds c. If that exceeds the limit, it removes and returns the oldest connection from the address that
+// has the most. The caller must close it.
 func (p *pendingConns) add(c *conn) (evicted *conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -1,29 +1,29 @@
-// Package transport has the site port: the one TCP port for all connections between gateways.
+// Package transport implements the site port, the single TCP port that carries all connections between
+// gateways.
 //
-// Connections use TLS 1.3 with certificates of the site key on both sides (see
-// gossip/transport/sitekey). ALPN selects the protocol, and so the part of the gateway that
-// gets the connection. So there is one port to open in a firewall, and every
-// protocol is authenticated.
+// Connections use mutual TLS 1.3 with certificates derived from the site key (see gossip/transport/sitekey).
+// ALPN (RFC 7301) selects the protocol, and with it the component that receives the connection. As a result
+// there is only one port to open in a firewall, and every protocol is authenticated.
 //
 //	           ┌───────────────┐ cistern-raft    ┌──────────┐
 //	peer ─TCP─▶│ limit ─TLS 1.3│────────────────▶│ Listener │──▶ Accept
 //	           │               │ cistern-kafka   ├──────────┤
 //	           │               │────────────────▶│ Listener │──▶ Accept
 //	           └───────────────┘ anything else   └──────────┘
-//	                                 refused
+//	                                 rejected
 //
-// Begin with [Port.Listener], which accepts the connections of a protocol, and
-// [Port.Dial], which connects to another gateway. PeerName returns the name of the
-// other gateway. Commands on an operator's machine use a Dialer. [Port.GuestListener] is for
-// machines that are invited to the site, and don't have its key yet.
+// Start with [Port.Listener], which accepts the connections for a protocol, and [Port.Dial], which connects
+// to another gateway. [PeerName] returns the name of the other gateway. Commands that run on an operator's
+// workstation use a [Dialer]. [Port.GuestListener] is for hosts that have been invited to the site and do not
+// have its key yet.
 //
-// Anybody can connect, so everything before authentication is limited: at most
-// HandshakesMax handshakes run at a time, each for HandshakeTime. If there are more,
-// the port ends a handshake of the address that has the most: its oldest one. A gateway authenticates
-// within milliseconds, so it can connect even during a flood from other addresses.
+// Anyone can connect, so all work before authentication is bounded: at most HandshakesMax handshakes run at a
+// time, each for at most HandshakeTime. Beyond that, the port aborts the oldest handshake from the address
+// that has the most. A gateway authenticates within milliseconds, so it can connect even during a flood from
+// other addresses.
 //
-// TCP closes a connection after SilenceMax without an answer from the peer's machine,
-// also if the connection is idle. [Port.Probe] finds out why a link does not work.
+// TCP closes a connection, even an idle one, once the peer's host has not responded for SilenceMax.
+// [Port.Probe] diagnoses a link that does not work.
 package transport
 
 import (
@@ -41,14 +41,14 @@ import (
 
 // Limits of a site port.
 const (
-	HandshakesMax  = 32              // running handshakes
-	HandshakeTime  = 5 * time.Second // for a handshake, and for Dial
-	ConnectionsMax = 256             // open connections of a protocol
-	PendingMax     = 64              // connections of a protocol that wait for Accept
+	HandshakesMax  = 32              // concurrent handshakes
+	HandshakeTime  = 5 * time.Second // timeout for a handshake and for Dial
+	ConnectionsMax = 256             // open connections per protocol
+	PendingMax     = 64              // connections waiting for Accept, per protocol
 )
 
-// ErrUnknownProtocol means that the other gateway has no listener for the protocol. It may be
-// starting or stopping, or have an older version.
+// ErrUnknownProtocol means that the other gateway has no listener for the protocol. It may be starting,
+// stopping or running an older version.
 var ErrUnknownProtocol = errors.New("the other gateway does not serve this protocol")
 
 // Port is a gateway's site port. Listen opens it, and Run accepts connections.
@@ -58,18 +58,19 @@ type Port struct {
 	dialer  Dialer
 	ln      *net.TCPListener
 	pending pendingConns
-	limiter func() *retry.LogLimiter // made at the first use, since Logger is set after Listen
+	limiter func() *retry.LogLimiter // created on first use, because Logger is set after Listen
 	stats   stats
 	links   links
 
 	mu        sync.Mutex
 	closed    bool
 	listeners map[string]*listener
-	conns     map[*conn]struct{} // accepted and not closed yet
+	conns     map[*conn]struct{} // accepted and not yet closed
 }
 
-// Listen opens the site port of the gateway with the given name. Close it, or end Run. Peers with one of the older
-// keys are accepted too.
+// Listen opens the site port of the gateway with the given name. It also accepts peers that use one of the
+// older keys. To release the port, call Close or cancel Run. Listen fails if [sitekey.CheckName] rejects the
+// name; other errors come from the network, such as syscall.EADDRINUSE.
 func Listen(addr string, key sitekey.Key, name string, older ...sitekey.Key) (*Port, error) {
 	dialer, err := NewDialer(key, name, older...)
 	if err != nil {
@@ -88,8 +89,8 @@ func Listen(addr string, key sitekey.Key, name string, older ...sitekey.Key) (*P
 // Addr returns the address that the port listens on.
 func (p *Port) Addr() net.Addr { return p.ln.Addr() }
 
-// Run accepts connections until ctx ends. Then it closes the port, its listeners and all accepted connections, and
-// returns nil when all handshakes have ended.
+// Run accepts connections until ctx is canceled. It then closes the port, its listeners and all accepted
+// connections, waits for all handshakes to finish, and returns nil.
 func (p *Port) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -115,7 +116,7 @@ func (p *Port) Run(ctx context.Context) error {
 func (p *Port) Close() {
 	p.mu.Lock()
 	p.closed = true
-	p.ln.Close() // with the lock: a second Close would return while the socket is still bound
+	p.ln.Close() // under the lock, or a second Close could return while the socket is still bound
 	listeners, conns := p.listeners, p.conns
 	p.listeners, p.conns = map[string]*listener{}, map[*conn]struct{}{}
 	p.mu.Unlock()

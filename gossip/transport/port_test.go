@@ -23,12 +23,12 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// TestMain checks that no goroutine is left after the tests.
+// TestMain checks that the tests leak no goroutines.
 func TestMain(m *testing.M) {
 	code := m.Run()
 	if code == 0 && !await.Until(func() bool { return runtime.NumGoroutine() == 1 }) {
 		buf := make([]byte, 1<<16)
-		fmt.Printf("goroutines are left:\n%s\n", buf[:runtime.Stack(buf, true)])
+		fmt.Printf("leaked goroutines:\n%s\n", buf[:runtime.Stack(buf, true)])
 		code = 1
 	}
 	os.Exit(code)
@@ -43,7 +43,7 @@ func newKey(t testing.TB) sitekey.Key {
 	return k
 }
 
-// start returns a running port. stop ends it and waits for its goroutines.
+// start returns a running port. stop shuts it down and waits for its goroutines.
 func start(t testing.TB, k sitekey.Key, name string, older ...sitekey.Key) (p *Port, stop func()) {
 	t.Helper()
 	p, err := Listen("127.0.0.1:0", k, name, older...)
@@ -54,7 +54,7 @@ func start(t testing.TB, k sitekey.Key, name string, older ...sitekey.Key) (p *P
 	return p, run(t, p)
 }
 
-// run runs a port until the test ends, or stop is called.
+// run runs a port until the test ends or stop is called.
 func run(t testing.TB, p *Port) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -69,7 +69,7 @@ func run(t testing.TB, p *Port) (stop func()) {
 	return stop
 }
 
-// serveName sends each peer its own name, and waits until the peer closes the connection.
+// serveName sends each peer the peer's name and waits for it to close the connection.
 func serveName(l net.Listener) {
 	for {
 		c, err := l.Accept()
@@ -129,7 +129,7 @@ func TestListenersByProtocol(t *testing.T) {
 	for _, protocol := range []string{"one", "two"} {
 		l := b.Listener(protocol)
 		if b.Listener(protocol) != l {
-			t.Error("a second listener for one protocol")
+			t.Error("got a second listener for the same protocol")
 		}
 		go func() {
 			for {
@@ -166,7 +166,7 @@ func TestUnknownProtocol(t *testing.T) {
 	if _, err := dial(t, a, b.Addr(), "two"); !errors.Is(err, ErrUnknownProtocol) {
 		t.Errorf("another listener: got %v, want %v", err, ErrUnknownProtocol)
 	}
-	// A client with the site key, but without ALPN.
+	// A client that has the site key but does not use ALPN.
 	config, err := k.TLS("c")
 	if err != nil {
 		t.Fatal(err)
@@ -187,7 +187,7 @@ func TestUnknownProtocol(t *testing.T) {
 	if _, err := dial(t, a, b.Addr(), "one"); !errors.Is(err, ErrUnknownProtocol) {
 		t.Errorf("closed listener: got %v, want %v", err, ErrUnknownProtocol)
 	}
-	await.True(t, func() bool { return b.Stats().Invalid >= 4 && b.Stats().Connections == 0 }, "all refusals to be counted")
+	await.True(t, func() bool { return b.Stats().Invalid >= 4 && b.Stats().Connections == 0 }, "all rejections to be counted")
 }
 
 func TestOtherSiteKey(t *testing.T) {
@@ -201,7 +201,7 @@ func TestOtherSiteKey(t *testing.T) {
 	await.True(t, func() bool { return b.Stats().OtherKey == 1 }, "the listening side to count it")
 }
 
-// Gateways can connect if they have a common key.
+// Gateways can connect if they have a key in common.
 func TestSeveralKeys(t *testing.T) {
 	old, new := newKey(t), newKey(t)
 	sets := [][]sitekey.Key{{old}, {new, old}, {old, new}, {new}}
@@ -224,7 +224,7 @@ func TestSeveralKeys(t *testing.T) {
 			}
 			answer, err := io.ReadAll(c)
 			if err != nil || !strings.HasSuffix(string(answer), fmt.Sprint(" gateway-", i)) || PeerName(c) != fmt.Sprint("gateway-", k) {
-				t.Errorf("gateway %d dials %d: got answer %q, %v, from %q", i, k, answer, err, PeerName(c))
+				t.Errorf("gateway %d dials %d: got response %q, %v, from %q", i, k, answer, err, PeerName(c))
 			}
 		}
 	}
@@ -270,7 +270,7 @@ func TestConcurrentConnections(t *testing.T) {
 	stop()
 }
 
-// The end of Run closes idle, accepted and unauthenticated connections.
+// When Run stops, it closes idle, accepted and unauthenticated connections.
 func TestRunClosesConnections(t *testing.T) {
 	k := newKey(t)
 	a, _ := start(t, k, "a")
@@ -286,7 +286,7 @@ func TestRunClosesConnections(t *testing.T) {
 	c := mustDial(t, a, b, "one")
 	<-accepted
 	silent := dialTCP(t, b)
-	await.True(t, func() bool { return b.Stats().Handshakes == 1 }, "the handshake to begin")
+	await.True(t, func() bool { return b.Stats().Handshakes == 1 }, "the handshake to start")
 
 	waiting := make(chan error, 1)
 	go func() { _, err := l.Accept(); waiting <- err }()
@@ -298,7 +298,7 @@ func TestRunClosesConnections(t *testing.T) {
 		t.Error("the open connection is still open")
 	}
 	if s := b.Stats(); s.Connections != 0 || s.Handshakes != 0 {
-		t.Errorf("after the end: got %+v, want no connections and no handshakes", s)
+		t.Errorf("after Run returned: got %+v, want no connections and no handshakes", s)
 	}
 	if _, err := b.Listener("two").Accept(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("a listener of a closed port: got %v, want %v", err, net.ErrClosed)
@@ -317,7 +317,7 @@ func TestPeerNameWithoutTLS(t *testing.T) {
 	}
 }
 
-// The address is free when Run has returned, although two goroutines close the port.
+// The address is free once Run has returned, even though two goroutines close the port.
 func TestRunFreesTheAddress(t *testing.T) {
 	address := porttest.Reserve(t)
 	key, err := sitekey.Generate()

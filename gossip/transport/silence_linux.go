@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// limitSilence closes the connection if sent data is not acknowledged within SilenceMax. By default Linux
-// retransmits for 15 minutes, and sends no keep-alives meanwhile. Errors are ignored: the connection works
-// without this limit.
+// limitSilence makes the kernel close the connection if sent data is not acknowledged within SilenceMax. By
+// default Linux retransmits for 15 minutes and sends no keep-alives in the meantime. Errors are ignored
+// because the connection works without this limit.
 func limitSilence(c *net.TCPConn) {
 	raw, err := c.SyscallConn()
 	if err != nil {

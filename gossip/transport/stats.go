@@ -6,11 +6,11 @@ import (
 	"sync/atomic"
 )
 
-// stats counts the refused connections since Listen.
+// stats counts the connections rejected since Listen.
 type stats struct {
-	evicted  atomic.Int64 // replaced by a newer handshake
-	otherKey atomic.Int64 // another site key
-	full     atomic.Int64 // ConnectionsMax or PendingMax
+	evicted  atomic.Int64 // displaced by a newer handshake
+	otherKey atomic.Int64 // site key mismatch
+	full     atomic.Int64 // over ConnectionsMax or PendingMax
 	invalid  atomic.Int64 // any other error
 }
 

@@ -1,17 +1,17 @@
 package transport
 
-// Stats are the open and refused connections since Listen.
+// Stats counts the open connections and those rejected since Listen.
 type Stats struct {
-	Connections int // accepted and open, handshakes included
-	Handshakes  int // running
+	Connections int // accepted and open, including handshakes
+	Handshakes  int // in progress
 
-	Evicted  int64 // replaced by a newer handshake
-	OtherKey int64 // refused: another site key
-	Full     int64 // refused: ConnectionsMax or PendingMax
-	Invalid  int64 // refused: no TLS, no certificate, no protocol, too slow
+	Evicted  int64 // displaced by a newer handshake
+	OtherKey int64 // rejected: site key mismatch
+	Full     int64 // rejected: over ConnectionsMax or PendingMax
+	Invalid  int64 // rejected: no TLS, no certificate, no protocol, or too slow
 }
 
-// Stats returns the present counts.
+// Stats returns the current counts.
 func (p *Port) Stats() Stats {
 	p.mu.Lock()
 	open := len(p.conns)
@@ -20,7 +20,7 @@ func (p *Port) Stats() Stats {
 		OtherKey: p.stats.otherKey.Load(), Full: p.stats.full.Load(), Invalid: p.stats.invalid.Load()}
 }
 
-// len returns the number of running handshakes.
+// len returns the number of handshakes in progress.
 func (p *pendingConns) len() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -11,26 +11,28 @@ import (
 
 // Connection is a client's TCP connection to the virtual IP.
 type Connection struct {
-	Client netip.AddrPort // without a zone; IPv4 is not mapped to IPv6
-	Port   uint16         // of the listener
+	Client netip.AddrPort // has no zone, and an IPv4 address is not mapped to IPv6
+	Port   uint16         // the listener's port
 }
 
-// Connections are grouped in buckets, and a bucket is sent as a whole. That takes no log of changes, and repairs any loss.
+// Connections are grouped into buckets, and a bucket is always sent in full. This needs no change log and
+// recovers from any packet loss.
 const (
 	bucketCount = 1024
-	// maxPageBytes keeps a page in one packet, also in a tunnel. It limits a bucket to 120 connections with IPv4, and to
-	// 48 with IPv6. No bucket is likely to be full below 80,000 and 25,000 connections.
+	// maxPageBytes keeps a page within one packet, even through a tunnel. It limits a bucket to 120
+	// connections with IPv4 and 48 with IPv6. A bucket is unlikely to fill up below 80,000 and 25,000 total
+	// connections, respectively.
 	maxPageBytes   = 1000
-	bucketOverhead = 40 // an upper bound for the bytes of an encoded bucket without connections
+	bucketOverhead = 40 // upper bound on the encoded size of an empty bucket
 )
 
-// bucket is a part of the holder's connections.
+// bucket is a subset of the owner's connections.
 type bucket struct {
 	Index       uint16 `msgpack:"i"`
-	Connections []byte `msgpack:"c"` // each one is the listener's port, the client's port and its IP address, in network byte order
+	Connections []byte `msgpack:"c"` // for each connection: listener port, client port and client IP address, in network byte order
 }
 
-// page has the buckets whose last change has a version in (After, Until].
+// page holds the buckets whose last change has a version in (After, Until].
 type page struct {
 	After   uint64   `msgpack:"a"`
 	Until   uint64   `msgpack:"u"`
@@ -43,13 +45,13 @@ func (c Connection) appendTo(b []byte) []byte {
 	return append(b, c.Client.Addr().AsSlice()...)
 }
 
-// encodedSize returns the size of a connection from an address of this family.
+// encodedSize returns the encoded size of a connection in the given address's family.
 func encodedSize(family netip.Addr) int { return 4 + family.BitLen()/8 }
 
-// clientTable has the connections to the virtual IP at this gateway. Its methods are safe for concurrent use.
+// clientTable holds this gateway's connections to the virtual IP. It is safe for concurrent use.
 type clientTable struct {
 	mu      sync.Mutex
-	version uint64 // counts changes
+	version uint64 // incremented on every change
 	buckets map[uint16]*versionedBucket
 }
 
@@ -60,8 +62,8 @@ type versionedBucket struct {
 
 var bucketSeed = maphash.MakeSeed() // random, so that no client can choose its bucket
 
-// set adds or removes a connection. One that was added twice has to be removed twice: a device may use its port again
-// before the server has cleaned up the previous connection.
+// set adds or removes a connection. A connection that was added twice must be removed twice, because a device
+// may reuse its port before the server has cleaned up the previous connection.
 func (t *clientTable) set(c Connection, isOpen bool) {
 	entry := c.appendTo(nil)
 	index := uint16(maphash.Bytes(bucketSeed, entry) % bucketCount)
@@ -91,7 +93,7 @@ func (t *clientTable) currentVersion() uint64 {
 	return t.version
 }
 
-// pageAfter returns the oldest changes after a version, as many as fit in a page.
+// pageAfter returns as many of the changes after version as fit in a page, oldest first.
 func (t *clientTable) pageAfter(version uint64) *page {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -105,7 +107,7 @@ func (t *clientTable) pageAfter(version uint64) *page {
 	p, room := &page{After: version, Until: version}, maxPageBytes
 	for _, index := range changed {
 		b := t.buckets[index]
-		connections := b.connections[:min(len(b.connections), maxPageBytes-bucketOverhead)] // a multiple of both encoded sizes
+		connections := b.connections[:min(len(b.connections), maxPageBytes-bucketOverhead)] // the limit is a multiple of both encoded sizes
 		if room -= len(connections) + bucketOverhead; room < 0 {
 			break
 		}
@@ -114,15 +116,16 @@ func (t *clientTable) pageAfter(version uint64) *page {
 	return p
 }
 
-// clientCopy is a gateway's copy of the holder's clientTable. It has at most bucketCount * maxPageBytes bytes.
+// clientCopy is a gateway's copy of the owner's clientTable. It holds at most bucketCount * maxPageBytes
+// bytes.
 type clientCopy struct {
-	process uint64 // of the holder
-	version uint64 // the copy has all changes up to it
-	wanted  uint64 // the version in the holder's last message
+	process uint64 // the owner's process ID
+	version uint64 // the copy includes all changes up to this version
+	wanted  uint64 // the version in the owner's last message
 	buckets map[uint16][]byte
 }
 
-// apply adds a page. It reports false if the page is a repeat, or is late.
+// apply merges a page into the copy. It returns false if the page is a duplicate or arrived late.
 func (c *clientCopy) apply(p *page) bool {
 	if p.After != c.version || p.Until <= c.version {
 		return false
@@ -139,19 +142,20 @@ func (c *clientCopy) apply(p *page) bool {
 	return true
 }
 
-// connections decodes the copy. family is the virtual IP.
+// connections decodes the copy. family is the virtual IP, which determines the address family.
 func (c *clientCopy) connections(family netip.Addr) (all []Connection) {
 	size := encodedSize(family)
 	for _, b := range c.buckets {
 		for ; len(b) >= size; b = b[size:] {
-			ip, _ := netip.AddrFromSlice(b[4:size]) // it has 4 or 16 bytes
+			ip, _ := netip.AddrFromSlice(b[4:size]) // cannot fail: the slice has 4 or 16 bytes
 			all = append(all, Connection{netip.AddrPortFrom(ip, binary.BigEndian.Uint16(b[2:])), binary.BigEndian.Uint16(b)})
 		}
 	}
 	return all
 }
 
-// followClients is called for each renewal of another gateway, and for its release. A table that has not changed costs no packet.
+// followClients updates the copy of the owner's table. It is called for each renewal and release from another
+// gateway, and sends nothing if the table has not changed.
 func (l *lease) followClients(m message) {
 	if m.Process != l.copied.process {
 		l.copied = clientCopy{process: m.Process}
@@ -160,8 +164,8 @@ func (l *lease) followClients(m message) {
 	l.fetchClients(m.From)
 }
 
-// fetchClients asks the holder for the next page. Each page leads to the next request, so pages never crowd out the packets
-// of the lease. After a loss, the next renewal continues the transfer.
+// fetchClients requests the next page from the owner. Each page triggers the next request, so pages never
+// crowd out the lease's own packets. If a packet is lost, the next renewal resumes the transfer.
 func (l *lease) fetchClients(holder string) {
 	if c := &l.copied; c.version < c.wanted {
 		l.send(holder, message{Kind: fetch, From: l.name, Process: c.process, Version: c.version})

@@ -10,7 +10,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// connectionNumber returns distinct connections from the network of an address.
+// connectionNumber returns the i'th of a series of distinct connections from the given network.
 func connectionNumber(network string, i int) Connection {
 	b := netip.MustParseAddr(network).AsSlice()
 	b[len(b)-1] = byte(i)
@@ -33,7 +33,7 @@ func checkConnections(t *testing.T, got, want []Connection) {
 	}
 }
 
-// Clients come and go while packets are lost, repeated and reordered, and the other gateways restart.
+// Clients come and go while packets are dropped, duplicated and reordered and the other gateways restart.
 func TestNextHolderResetsOpenConnections(t *testing.T) {
 	for seed := range uint64(2) {
 		c := newCluster(t, seed, 3, 3)

@@ -31,14 +31,14 @@ func TestConflictIsReportedByAllAndEnds(t *testing.T) {
 				c.run(conflictMemory + 2*time.Second)
 				check("")
 				if c.moves != 1 {
-					t.Errorf("seed %d: the address was taken %d times, want once", seed, c.moves)
+					t.Errorf("seed %d: the address was acquired %d times, want once", seed, c.moves)
 				}
 			}
 		})
 	}
 }
 
-// A previous holder may keep the address for a moment. The cluster fails the test if a conflict is reported.
+// A previous owner may keep the address briefly. The cluster fails the test if a conflict is reported.
 func TestBriefSecondHolderIsNoConflict(t *testing.T) {
 	for seed := range uint64(8) {
 		c := newCluster(t, seed, 3, 3)

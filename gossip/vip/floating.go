@@ -11,62 +11,66 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// Site is the site as this gateway knows it. Its methods must not wait for flash.
+// Site is this gateway's view of its site. Its methods must not block on disk I/O.
 type Site interface {
-	// Voters returns the ID of the site, and a new slice with the names of its raft voters.
+	// Voters returns the site ID and a new slice with the names of the raft voters.
 	Voters() (site string, names []string)
-	// Alive returns the names of the gateways that are in touch.
+	// Alive returns the names of the gateways that are reachable.
 	Alive() []string
-	// CheckServing returns the reason why this gateway must not hold the address, even if no other one can. Otherwise it returns nil.
+	// CheckServing returns an error if this gateway must not hold the address, even when no other gateway
+	// can.
 	CheckServing() error
-	// Fitness returns how well this gateway can acknowledge messages now, and its fault unless it is Fit.
+	// Fitness returns how well this gateway can currently acknowledge messages and, unless it is Fit, a
+	// description of the fault.
 	Fitness() (f Fitness, fault string)
-	// RaftLeader returns the gateway that this one takes for the raft leader, or "".
+	// RaftLeader returns the gateway that this one believes to be the raft leader, or "".
 	RaftLeader() string
 }
 
-// Transport carries authenticated messages between gateways. It may lose, repeat and reorder them. gossip.Membership is one.
+// Transport carries authenticated messages between gateways. It may drop, duplicate and reorder them.
+// gossip.Membership implements it.
 type Transport interface {
 	Send(to string, b []byte)
 	Messages() <-chan []byte
 }
 
-// Config of an Address.
+// Config is the configuration passed to [New].
 type Config struct {
-	Name      string       // of this gateway
-	Prefix    netip.Prefix // the address, with the prefix length of its network; zero: this gateway only votes
+	Name      string       // this gateway's name
+	Prefix    netip.Prefix // the virtual IP with its network's prefix length; if zero, this gateway only votes
 	Site      Site
 	Transport Transport
 	Logger    *slog.Logger
 }
 
-// Address is a gateway's part in the floating address of its site. Each gateway runs one, also without a Config.Prefix.
+// Address runs one gateway's side of the virtual IP protocol. Every gateway runs one, even if it has no
+// Config.Prefix.
 type Address struct {
 	config Config
-	lease  lease // only Run uses it, except for its clientTable
+	lease  lease // used only by Run, except for its clientTable
 
 	mu         sync.Mutex
 	status     Status
-	holderEnd  time.Time // of status.Holder
+	holderEnd  time.Time // when the current owner's lease expires
 	lastHeldAt time.Time // zero before Run
 }
 
-// Status is the floating address as one gateway knows it, for `cistern status --json`.
+// Status is one gateway's view of the virtual IP, as shown by `cistern status --json`.
 type Status struct {
-	Address       string  `json:"address"`                  // the holder's, or else this gateway's; without a prefix length
-	Holder        string  `json:"holder"`                   // "": this gateway knows none
-	VacantSeconds float64 `json:"vacant_seconds,omitempty"` // since this gateway has last known a holder, or since its start
-	Failure       string  `json:"failure,omitempty"`        // why this gateway has not got the vacant address
-	Conflict      string  `json:"conflict,omitempty"`       // hardware address of a second machine that answers for the address
-	Unusable      string  `json:"unusable,omitempty"`       // why this gateway could not hold it, with the cure; set by the agent
+	Address       string  `json:"address"`                  // the owner's virtual IP, or this gateway's if there is no owner; without a prefix length
+	Holder        string  `json:"holder"`                   // "" if this gateway knows of no owner
+	VacantSeconds float64 `json:"vacant_seconds,omitempty"` // time since this gateway last knew of an owner, or since it started
+	Failure       string  `json:"failure,omitempty"`        // why this gateway has not acquired the unassigned address
+	Conflict      string  `json:"conflict,omitempty"`       // hardware address of a second host that responds for the address
+	Unusable      string  `json:"unusable,omitempty"`       // why this gateway would be unable to hold the address, with a hint; set by the agent
 }
 
-// New returns an Address. It sends and changes nothing before Run.
+// New returns a new [Manager]. Nothing is sent or changed until Run is called.
 func New(c Config) *Address {
 	a := &Address{config: c}
 	a.lease = lease{name: c.Name, process: rand.Uint64(), site: c.Site, now: time.Now, log: c.Logger, random: rand.New(rand.NewPCG(rand.Uint64(), 0))}
 	a.lease.send = func(to string, m message) {
-		b, _ := msgpack.Marshal(&m) // it has only numbers and strings
+		b, _ := msgpack.Marshal(&m) // cannot fail: it contains only numbers and strings
 		c.Transport.Send(to, b)
 	}
 	if c.Prefix.IsValid() {
@@ -75,8 +79,8 @@ func New(c Config) *Address {
 	return a
 }
 
-// Run votes, and holds the address when it is this gateway's turn. When ctx ends it removes the address, lets another gateway
-// take it at once, and returns nil.
+// Run votes, and holds the address whenever this gateway has the lease. When ctx is canceled, it removes the
+// address, releases the lease so that another gateway can take over immediately, and returns nil.
 func (a *Address) Run(ctx context.Context) error {
 	l := &a.lease
 	l.lastHeldAt = time.Now()
@@ -85,7 +89,7 @@ func (a *Address) Run(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
-			l.giveUp("it stops", 0)
+			l.giveUp("it is shutting down", 0)
 			l.endSearch()
 			a.publish()
 			return nil
@@ -103,11 +107,11 @@ func (a *Address) Run(ctx context.Context) error {
 	}
 }
 
-// Track notes that a client's connection to the virtual IP has opened or closed. If the address moves, the next holder resets
-// the open ones. Track never waits for the network.
+// Track records that a client connection to the virtual IP was opened or closed. If the address moves, the
+// next owner resets the connections that were open. Track never blocks on the network.
 func (a *Address) Track(c Connection, isOpen bool) { a.lease.clients.set(c, isOpen) }
 
-// publish copies the state for Status.
+// publish copies the lease's state for Status to read.
 func (a *Address) publish() {
 	l := &a.lease
 	a.mu.Lock()
@@ -118,7 +122,7 @@ func (a *Address) publish() {
 	}
 }
 
-// Status returns the current state. It returns nil if this gateway has no Config.Prefix, and knows no holder.
+// Status returns the current state, or nil if this gateway has no Config.Prefix and knows of no owner.
 func (a *Address) Status() *Status {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -135,5 +139,6 @@ func (a *Address) Status() *Status {
 	return s
 }
 
-// Check returns the reason why this process can't hold an address on this machine, with the cure. It returns nil if it can.
+// Check returns nil if this process can hold the virtual IP on this host. Otherwise the error explains why
+// not and suggests a fix.
 func Check(prefix netip.Prefix) error { return (&kernel{prefix: prefix}).check() }

@@ -5,60 +5,63 @@ import (
 	"time"
 )
 
-// Fitness says how well a gateway can acknowledge the messages of its devices. Lower is better. Only faults of the gateway
-// itself or of its links count: a move does not help against one that stops all gateways, such as a partition without a leader.
+// Fitness describes how well a gateway can acknowledge its devices' messages. Lower is better. Only faults of
+// the gateway itself or its links count, because moving the address does not help with a fault that affects
+// all gateways, such as a partition without a leader.
 type Fitness uint8
 
-// The values are sent to other gateways.
+// These values are part of the wire format.
 const (
 	Fit      Fitness = iota
 	Impaired         // some of its devices may get no acknowledgment
-	Isolated         // it is cut off from the quorum or from most gateways; for a moment, an election looks the same
-	Unfit            // it is fenced, or its disk does not work
+	Isolated         // it is cut off from the quorum or from most gateways; an election briefly looks the same
+	Unfit            // it is fenced, or its disk has failed
 )
 
 const (
-	// handoverAfter is how long another gateway must be fitter than the holder, without a break. Gateways notice an election
-	// or the failure of a third gateway at different times, and that must not move the address.
+	// handoverAfter is how long another gateway must be continuously fitter than the owner. Gateways notice
+	// an election or the failure of a third gateway at different times, and that must not move the address.
 	handoverAfter = 3 * time.Second
-	offerLifetime = 3 * renewInterval // so an offer survives the loss of two packets
-	headStart     = time.Second       // of the successor over all others, and of all others over an Unfit gateway
-	// handoverPause is the time between two handovers if no other gateway has taken the address after the first. Each attempt
-	// leaves devices without it for headStart.
+	offerLifetime = 3 * renewInterval // long enough for an offer to survive the loss of two packets
+	headStart     = time.Second       // the successor's lead over all others, and their lead over an Unfit gateway
+	// handoverPause is the backoff between handovers when no other gateway took the address after the
+	// previous one. Each attempt leaves devices without the address for headStart.
 	handoverPause = time.Minute
 )
 
-// handover is the state with which the address moves to a fitter gateway.
+// handover is the state used to move the address to a fitter gateway.
 type handover struct {
-	// At the holder.
-	fitness  Fitness // at the last renewal
+	// Used on the owner.
+	fitness  Fitness // as of the last renewal
 	fault    string  // the reason for fitness
 	offers   map[string]offerSeries
 	notUntil time.Time // see handoverPause
 
-	// At the others.
-	askAfter  time.Time // end of another gateway's head start
-	hasWaited bool      // this gateway is Unfit, and has given the others their head start
+	// Used on the other gateways.
+	askAfter  time.Time // when another gateway's head start expires
+	hasWaited bool      // this gateway is Unfit and has already given the others their head start
 }
 
 // offerSeries is an unbroken series of offers from one gateway.
 type offerSeries struct {
 	fitness     Fitness
 	first, last time.Time
-	isTentative bool // the last offer was
+	isTentative bool // whether the last offer was tentative
 }
 
-// offerIfFitter answers a renewal with an offer if this gateway would serve devices better than the holder, and could take the address now.
+// offerIfFitter responds to a renewal with an offer if this gateway would serve devices better than the owner
+// and could take the address now.
 func (l *lease) offerIfFitter(renewal message, now time.Time) {
 	if renewal.Fitness == Fit {
 		return
 	}
-	isResting := now.Before(l.sendAt) // after a failed attempt
+	isResting := now.Before(l.sendAt) // backing off after a failed attempt
 	if isResting || l.checkAble() != nil {
 		return
 	}
 	if own, _ := l.site.Fitness(); own < renewal.Fitness {
-		// Raft's heartbeats are rare, so a leader may notice the loss of its quorum more than handoverAfter before its followers.
+		// Raft heartbeats are rare, so a leader may notice that it has lost its quorum more than
+		// handoverAfter before its followers do.
 		isTentative := renewal.Fitness == Isolated && renewal.From == l.site.RaftLeader()
 		l.send(renewal.From, message{Kind: offer, From: l.name, Process: renewal.Process, Fitness: own, IsTentative: isTentative})
 	}
@@ -76,7 +79,8 @@ func (h *handover) noteOffer(m message, now time.Time) {
 	h.offers[m.From] = series
 }
 
-// successor returns the fittest of the gateways that have been fitter than the holder for handoverAfter, or "".
+// successor returns the fittest of the gateways that have been fitter than the owner for handoverAfter, or ""
+// if there is none.
 func (h *handover) successor(now time.Time) (name string) {
 	if now.Before(h.notUntil) {
 		return ""
@@ -92,7 +96,7 @@ func (h *handover) successor(now time.Time) (name string) {
 	return name
 }
 
-// handOverIfDue is called at the holder before each renewal. It reports whether it has given the address up.
+// handOverIfDue is called on the owner before each renewal. It reports whether it released the address.
 func (l *lease) handOverIfDue(now time.Time) bool {
 	h := &l.handover
 	if h.fitness, h.fault = l.site.Fitness(); h.fitness == Fit {
@@ -107,7 +111,8 @@ func (l *lease) handOverIfDue(now time.Time) bool {
 	return true
 }
 
-// waitsForFitter is called before a gateway asks for the vacant address. It reports whether others get a head start first.
+// waitsForFitter is called before a gateway requests an unassigned address. It reports whether the gateway
+// must first give the others a head start.
 func (l *lease) waitsForFitter(now time.Time) bool {
 	if own, _ := l.site.Fitness(); own < Unfit || l.handover.hasWaited {
 		return false

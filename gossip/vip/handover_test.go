@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// others returns all gateways but one.
+// others returns all gateways except the given one.
 func (c *cluster) others(except *node) (all []*node) {
 	for _, n := range c.nodes {
 		if n != except {
@@ -15,7 +15,7 @@ func (c *cluster) others(except *node) (all []*node) {
 	return all
 }
 
-// Only the last gateway is fit. In a site of four it has no vote.
+// Only the last gateway is fit. In a four-node site it is a nonvoter.
 func TestFittestGatewayTakesOver(t *testing.T) {
 	for seed := range uint64(12) {
 		c := newCluster(t, seed, 3+int(seed%2), 3)
@@ -28,10 +28,10 @@ func TestFittestGatewayTakesOver(t *testing.T) {
 		}
 		holder.fitness = Impaired + Fitness(seed%3)
 		if got := c.awaitHolder(holder, handoverAfter+3*renewInterval); got != want {
-			t.Fatalf("seed %d: %s has taken over, want %s", seed, got.name, want.name)
+			t.Fatalf("seed %d: %s took over, want %s", seed, got.name, want.name)
 		}
 		if c.run(2 * handoverPause); c.moves != 2 {
-			t.Fatalf("seed %d: the address was taken %d times, want 2", seed, c.moves)
+			t.Fatalf("seed %d: the address was acquired %d times, want 2", seed, c.moves)
 		}
 	}
 }
@@ -48,13 +48,13 @@ func TestAddressStaysWithoutFitterGateway(t *testing.T) {
 			holder.fitness, others[0].checkErr, others[1].onlyVotes = Unfit, errKernel, true
 			others[1].start()
 		},
-		"the others still take the holder for the raft leader": func(c *cluster, holder *node) {
+		"the others still consider the owner the raft leader": func(c *cluster, holder *node) {
 			holder.fitness = Isolated
 			for _, n := range c.others(holder) {
 				n.raftLeader = holder.name
 			}
 		},
-		"the holder notices each election first": func(c *cluster, holder *node) {
+		"the owner notices each election first": func(c *cluster, holder *node) {
 			for range 20 {
 				holder.fitness = Isolated
 				c.run(handoverAfter - renewInterval)
@@ -74,7 +74,7 @@ func TestAddressStaysWithoutFitterGateway(t *testing.T) {
 			holder := c.awaitHolder(nil, firstHolder)
 			fault(c, holder)
 			if c.run(5 * time.Minute); c.moves != 1 || c.holder() != holder {
-				t.Errorf("the address was taken %d times, want once", c.moves)
+				t.Errorf("the address was acquired %d times, want once", c.moves)
 			}
 		})
 	}
@@ -106,6 +106,6 @@ func TestFailedHandoverIsRare(t *testing.T) {
 		}
 	}
 	if limit := 5 * 2 * headStart; vacant == 0 || vacant > limit {
-		t.Errorf("the address was vacant for %s, want some attempts and %s at most", vacant, limit)
+		t.Errorf("the address was unassigned for %s, want some attempts and at most %s", vacant, limit)
 	}
 }

@@ -14,45 +14,48 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// announceEvery is the number of renewals between two gratuitous ARPs: a minute. A device may have missed the first ones.
+// announceEvery is the number of renewals between gratuitous ARPs, which works out to one per minute. They
+// are repeated because a device may have missed the first ones.
 const announceEvery = 150
 
-// kernel implements network by netlink. It needs only CAP_NET_ADMIN: the kernel sends all probes and announcements.
+// kernel implements network using netlink. It needs only CAP_NET_ADMIN, because the kernel sends all probes
+// and announcements.
 type kernel struct {
 	prefix    netip.Prefix
-	found     int // index of the interface, from the last check
+	found     int // index of the interface found by the last check
 	foundName string
-	held      int // index of the interface that has the address; 0: none has
-	renewals  int // since the address was added
+	held      int // index of the interface that has the address, or 0
+	renewals  int // number of renewals since the address was added
 
 	log       *slog.Logger
-	watch     *neighborWatch     // between listen and answers
+	watch     *neighborWatch     // non-nil while listening for responses to a probe
 	endResets context.CancelFunc // nil before the first reset
 }
 
-// CheckInterface returns an error with the cure if no interface of this machine can have the address. It needs no rights.
+// CheckInterface returns an error, with a suggested fix, if no interface on this host can hold the address.
+// It requires no privileges.
 func CheckInterface(prefix netip.Prefix) error {
 	_, err := findInterface(prefix)
 	return err
 }
 
-// findInterface returns the first working interface that has an address of its own in the network of prefix.
+// findInterface returns the first running interface that has its own address in the network of prefix.
 func findInterface(prefix netip.Prefix) (found *net.Interface, err error) {
 	addresses, err := listAddresses(prefix.Addr())
 	if err != nil {
-		return nil, fmt.Errorf("can't list the addresses of this machine: %w", err)
+		return nil, fmt.Errorf("can't list the addresses of this host: %w", err)
 	}
-	err = fmt.Errorf("no interface has an address in %s: give it one, or correct address in [site]", prefix.Masked())
+	err = fmt.Errorf("no interface has an address in %s: assign one, or correct virtual_ip in [site]", prefix.Masked())
 	for _, a := range addresses {
 		isFloating := a.prefix.Addr() == prefix.Addr()
-		if isFloating && (a.flags&unix.IFA_F_PERMANENT != 0 || a.prefix.Bits() < prefix.Addr().BitLen()-1) { // not added by hold or announce
-			return nil, fmt.Errorf("this machine has %s already: choose an address that no machine has, and stop keepalived", a.prefix)
+		if isFloating && (a.flags&unix.IFA_F_PERMANENT != 0 || a.prefix.Bits() < prefix.Addr().BitLen()-1) { // not added by this package
+			return nil, fmt.Errorf("this host already has %s: choose an unused address, and stop keepalived", a.prefix)
 		}
 		if isFloating || found != nil || !prefix.Contains(a.prefix.Addr()) {
 			continue
 		}
 		switch i, _ := net.InterfaceByIndex(a.index); {
-		case i == nil: // it is gone
+		case i == nil: // the interface has disappeared
 		case i.Flags&net.FlagRunning == 0:
 			err = fmt.Errorf("%s has no link: check its cable", i.Name)
 		default:
@@ -74,7 +77,8 @@ func (k *kernel) check() error {
 	if k.held == k.found {
 		return nil
 	}
-	// The kernel checks the capability first, and then refuses the interface 0.
+	// The kernel checks the capability before it rejects interface 0, so this tests for the capability
+	// without changing anything.
 	if err := changeNeighbour(unix.RTM_DELNEIGH, 0, k.prefix.Addr()); errors.Is(err, unix.EPERM) {
 		return errors.New("the process lacks the capability CAP_NET_ADMIN: see docs/devices.md")
 	}
@@ -91,12 +95,14 @@ func isReadOnly(path string) bool {
 
 const ipv6Settings = "/proc/sys/net/ipv6/conf/"
 
-// advertiseTime limits the wait until the kernel has made a new IPv6 address usable. That usually takes a millisecond.
+// advertiseTime is the timeout for the kernel to make a new IPv6 address usable, which usually takes a
+// millisecond.
 const advertiseTime = 200 * time.Millisecond
 
-// addAdvertised adds an IPv6 address so that the kernel sends an unsolicited neighbour advertisement. The kernel does that when
-// a tentative address becomes usable. Duplicate address detection would take up to 2 s, and an address with IFA_F_NODAD is never
-// tentative. So the interface has other settings for a moment.
+// addAdvertised adds an IPv6 address in a way that makes the kernel send an unsolicited neighbor
+// advertisement, which it does when a tentative address becomes usable. Duplicate address detection would
+// take up to 2 s, and an address with IFA_F_NODAD is never tentative, so the interface's sysctls are changed
+// briefly instead.
 func (k *kernel) addAdvertised() error {
 	for setting, value := range map[string]string{"ndisc_notify": "1", "accept_dad": "0"} {
 		path := ipv6Settings + k.foundName + "/" + setting
@@ -107,7 +113,7 @@ func (k *kernel) addAdvertised() error {
 		if err != nil {
 			return err
 		}
-		defer func() { _ = os.WriteFile(path, former, 0) }() // it has just been written
+		defer func() { _ = os.WriteFile(path, former, 0) }() // unlikely to fail, because it was just written
 	}
 	if err := changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, 0); err != nil {
 		return err
@@ -118,40 +124,41 @@ func (k *kernel) addAdvertised() error {
 			return err
 		}
 		if slices.ContainsFunc(all, func(a ownAddress) bool { return a.prefix == k.alone() && a.flags&unix.IFA_F_TENTATIVE == 0 }) {
-			return k.renew() // it waits for a lock that the kernel holds until it has read ndisc_notify
+			return k.renew() // waits for a lock that the kernel holds until it has read ndisc_notify
 		}
 	}
-	return errors.New("it stays tentative: set net.ipv6.conf.all.accept_dad to 0, which is the default")
+	return errors.New("the address remains tentative: set net.ipv6.conf.all.accept_dad to 0, which is the default")
 }
 
-// probe lets the kernel send an ARP request or a neighbour solicitation for the address.
+// probe makes the kernel send an ARP request or a neighbor solicitation for the address.
 func (k *kernel) probe() error {
 	k.forgetNeighbour()
 	if err := changeNeighbour(unix.RTM_NEWNEIGH, k.found, k.prefix.Addr()); err != nil {
-		return fmt.Errorf("can't ask the network for %s: %w", k.prefix.Addr(), err)
+		return fmt.Errorf("can't probe the network for %s: %w", k.prefix.Addr(), err)
 	}
 	return nil
 }
 
 func (k *kernel) forgetNeighbour() {
-	_ = changeNeighbour(unix.RTM_DELNEIGH, k.found, k.prefix.Addr()) // there may be none
+	_ = changeNeighbour(unix.RTM_DELNEIGH, k.found, k.prefix.Addr()) // the entry may not exist
 }
 
 func (k *kernel) owner() (string, error) {
 	hardware, err := findNeighbour(k.found, k.prefix.Addr())
 	if err != nil {
-		return "", fmt.Errorf("can't list the neighbours of this machine: %w", err)
+		return "", fmt.Errorf("can't list the neighbors of this host: %w", err)
 	}
 	return hardware.String(), nil
 }
 
-// hearsWhileHolding implements network. The neighbor table keeps only the first answer to an ARP request, so the holder asks: it does
-// not answer itself. With IPv6 the kernel drops advertisements for its own addresses. But each one replaces the previous one in the
-// table, so another gateway hears both machines.
+// hearsWhileHolding implements network. The neighbor table keeps only the first response to an ARP request,
+// so with IPv4 the owner probes, since it does not respond to itself. With IPv6 the kernel drops
+// advertisements for its own addresses, but each advertisement replaces the previous one in the table, so
+// another gateway hears both hosts.
 func (k *kernel) hearsWhileHolding() bool { return k.prefix.Addr().Is4() }
 
 func (k *kernel) listen() (err error) {
-	k.answers() // ends a previous probe
+	k.answers() // finish any previous probe
 	k.forgetNeighbour()
 	if k.watch, err = watchNeighbor(k.found, k.prefix.Addr()); err != nil {
 		return err
@@ -168,21 +175,22 @@ func (k *kernel) answers() []string {
 	}
 	heard := k.watch.end()
 	k.watch = nil
-	k.forgetNeighbour() // otherwise the kernel repeats the probe
+	k.forgetNeighbour() // otherwise the kernel retransmits the probe
 	return heard
 }
 
 func (k *kernel) isOwn(hardware string) bool {
-	all, _ := net.Interfaces() // after an error, check fails too
+	all, _ := net.Interfaces() // if this fails, check fails too
 	return slices.ContainsFunc(all, func(i net.Interface) bool { return i.HardwareAddr.String() == hardware })
 }
 
-// alone returns the address as a network of its own. So it is neither primary nor secondary to another address.
+// alone returns the address as a single-address prefix, so that it is neither the primary nor a secondary of
+// any other address.
 func (k *kernel) alone() netip.Prefix {
 	return netip.PrefixFrom(k.prefix.Addr(), k.prefix.Addr().BitLen())
 }
 
-// renew adds the address, or gives it a new lifetime.
+// renew adds the address or refreshes its lifetime.
 func (k *kernel) renew() error {
 	return changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, unix.IFA_F_NODAD)
 }
@@ -211,15 +219,16 @@ func (k *kernel) hold() error {
 	return nil
 }
 
-// announce lets the kernel send a gratuitous ARP: a request for the address, from the address. The kernel takes the sender of a
-// request from the first address whose network has the target, and addresses with link scope come first. So the address
-// gets such a twin for a moment. The twin can't stay, since it would become the source of multicasts.
+// announce makes the kernel send a gratuitous ARP, that is, a request for the address sent from that same
+// address. The kernel takes the sender of a request from the first address whose network contains the target,
+// and link-scoped addresses come first. The address is therefore given a link-scoped twin for a moment. The
+// twin cannot stay, because it would become the source address of multicasts.
 func (k *kernel) announce() error {
 	twin := netip.PrefixFrom(k.prefix.Addr(), 31)
 	if err := changeAddress(unix.RTM_NEWADDR, k.held, twin, unix.RT_SCOPE_LINK, 0); err != nil {
 		return err
 	}
-	defer k.forgetNeighbour() // otherwise the kernel repeats the request
+	defer k.forgetNeighbour() // otherwise the kernel retransmits the request
 	return errors.Join(k.probe(), changeAddress(unix.RTM_DELADDR, k.held, twin, unix.RT_SCOPE_LINK, 0))
 }
 
@@ -232,7 +241,7 @@ func (k *kernel) drop() error {
 	}
 	err := changeAddress(unix.RTM_DELADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, 0)
 	k.held = 0
-	if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) && !errors.Is(err, unix.ENODEV) { // it has expired, or its interface is gone
+	if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) && !errors.Is(err, unix.ENODEV) { // the address has expired or its interface is gone
 		return fmt.Errorf("can't remove %s from its interface: %w", k.prefix.Addr(), err)
 	}
 	return nil

@@ -8,14 +8,15 @@ import (
 	"net/netip"
 )
 
-// kernel can't hold an address: only Linux removes one by itself.
+// kernel cannot hold an address on this platform, because only Linux removes an expired address
+// automatically.
 type kernel struct {
-	network // never used, since check fails
+	network // never used, because check fails
 	prefix  netip.Prefix
 	log     *slog.Logger
 }
 
 func (*kernel) check() error { return CheckInterface(netip.Prefix{}) }
 
-// CheckInterface returns an error: only Linux can hold the address.
-func CheckInterface(netip.Prefix) error { return errors.New("only gateways with Linux can hold it") }
+// CheckInterface always returns an error, because the virtual IP is supported only on Linux.
+func CheckInterface(netip.Prefix) error { return errors.New("only Linux gateways can hold it") }

@@ -10,83 +10,87 @@ import (
 	"time"
 )
 
-// Times of the protocol. They must be the same on all gateways. See the package's comment.
+// Protocol timing, which must be the same on all gateways. See the package documentation.
 const (
 	renewInterval  = 400 * time.Millisecond
-	resendInterval = 50 * time.Millisecond   // for a request that a voter has not granted
-	roundTime      = 250 * time.Millisecond  // from a request until the kernel has the address; later grants don't count
-	lifetime       = time.Second             // of the address in the kernel, which counts whole seconds
-	lifetimeMax    = 1350 * time.Millisecond // the kernel rounds up by 250 ms, and its timer by up to 80 ms
+	resendInterval = 50 * time.Millisecond   // for resending a request that a voter has not granted
+	roundTime      = 250 * time.Millisecond  // from sending a request until the kernel has the address; later grants are ignored
+	lifetime       = time.Second             // the address's lifetime in the kernel, which counts whole seconds
+	lifetimeMax    = 1350 * time.Millisecond // the kernel rounds up by 250 ms, and its timer adds up to 80 ms
 	promiseTime    = roundTime + lifetimeMax + 50*time.Millisecond
 
-	probeTime = 100 * time.Millisecond // for the answer of a machine that has the address
-	rankDelay = 50 * time.Millisecond  // between two gateways that ask for a free address
-	inUseTime = 3 * time.Second        // how long a gateway probes an address in use, before others may try
-	restTime  = 5 * time.Second        // after that, and after an error of the kernel; longer than promiseTime
+	probeTime = 100 * time.Millisecond // how long to wait for a response from a host that has the address
+	rankDelay = 50 * time.Millisecond  // between successive gateways that request an unassigned address
+	inUseTime = 3 * time.Second        // how long a gateway probes an address that is in use before it lets others try
+	restTime  = 5 * time.Second        // backoff after that, or after a kernel error; longer than promiseTime
 )
 
 type kind uint8
 
 const (
 	request  kind = iota + 1 // to all gateways
-	grant                    // the answer of a voter; a refusal is not sent
-	release                  // to all gateways: the sender does not have the address, and has ended its rounds up to this one
-	offer                    // to the holder: the sender is fitter, and can take the address; see handover.go
-	sighting                 // to the holder: another machine has answered for the address; see conflict.go
-	fetch                    // to the holder: a request for its connections; see clients.go
-	clients                  // the answer to a fetch
+	grant                    // a voter's response; rejections are not sent
+	release                  // to all gateways: the sender does not have the address and has abandoned its rounds up to this one
+	offer                    // to the owner: the sender is fitter and can take the address; see handover.go
+	sighting                 // to the owner: another host responded for the address; see conflict.go
+	fetch                    // to the owner: requests its connections; see clients.go
+	clients                  // the response to a fetch
 )
 
-// message is sent as msgpack. Fields are added and never renamed.
+// message is encoded as msgpack. Fields may be added, but their keys never change.
 type message struct {
 	Kind    kind   `msgpack:"k"`
 	From    string `msgpack:"f"`
-	Process uint64 `msgpack:"p"` // random ID of the process that asks for the address, or holds it
+	Process uint64 `msgpack:"p"` // random ID of the process that requests or holds the address
 	Round   uint64 `msgpack:"r"`
 
 	// Only in a request.
-	Voters  uint64 `msgpack:"v,omitempty"` // see hashOf
-	Address string `msgpack:"a,omitempty"` // the sender holds this address; "": it holds none
+	Voters  uint64 `msgpack:"v,omitempty"` // hash of the site and its voters; see hashOf
+	Address string `msgpack:"a,omitempty"` // the address that the sender holds, if any
 
-	Fitness     Fitness  `msgpack:"h,omitempty"` // in a renewal and an offer: of the sender
-	IsTentative bool     `msgpack:"t,omitempty"` // in an offer: the sender's fitness rests on the holder as the raft leader
+	Fitness     Fitness  `msgpack:"h,omitempty"` // in a renewal or an offer: the sender's fitness
+	IsTentative bool     `msgpack:"t,omitempty"` // in an offer: the sender's fitness depends on the owner being the raft leader
 	Successor   string   `msgpack:"s,omitempty"` // in a release: the gateway that gets a head start
 	Conflict    string   `msgpack:"c,omitempty"` // in a renewal: see Status.Conflict
 	Answers     []string `msgpack:"m,omitempty"` // in a sighting: hardware addresses
-	Version     uint64   `msgpack:"n,omitempty"` // in a renewal and a release: of the holder's clientTable; in a fetch: of the sender's copy
-	Page        *page    `msgpack:"g,omitempty"` // in clients
+	Version     uint64   `msgpack:"n,omitempty"` // in a renewal or a release: the version of the owner's clientTable; in a fetch: that of the sender's copy
+	Page        *page    `msgpack:"g,omitempty"` // in the response to a fetch
 }
 
-// network is the interface of this machine that may have the address.
+// network is the network interface on this host that can hold the address.
 type network interface {
-	// check returns the reason why this machine can't hold the address.
+	// check returns an error if this host cannot hold the address.
 	check() error
-	// probe asks the network whether a machine has the address. owner returns the hardware address of one that has answered.
+	// probe asks the network whether any host has the address. owner returns the hardware address of a host
+	// that responded.
 	probe() error
 	owner() (string, error)
-	// hold adds and announces the address, or renews it. The kernel removes it between lifetime and lifetimeMax later.
+	// hold adds and announces the address, or renews it. The kernel removes it again after between lifetime
+	// and lifetimeMax.
 	hold() error
 	drop() error
 
-	// listen sends a probe. answers ends it, and returns the hardware addresses of all machines that were heard.
+	// listen sends a probe and starts collecting responses.
 	listen() error
+	// answers stops collecting and returns the hardware addresses of all hosts that responded.
 	answers() []string
-	// hearsWhileHolding reports whether it is the holder that can hear a second machine, rather than the other gateways.
+	// hearsWhileHolding reports whether the owner, rather than the other gateways, can detect a second host.
 	hearsWhileHolding() bool
-	// isOwn reports whether this machine has a hardware address.
+	// isOwn reports whether a hardware address belongs to this host.
 	isOwn(hardware string) bool
 
-	// reset makes the clients of the previous holder connect again. It works in the background, at most until drop.
+	// reset makes the previous owner's clients reconnect. It runs in the background and stops when drop is
+	// called, if not before.
 	reset([]Connection)
 }
 
-// lease is one gateway's part in the protocol: it promises the address to others, and asks for it. It has no goroutine, timer
-// or socket, so that tests decide the order of all events.
+// lease is one gateway's protocol state machine, which both promises the address to others and requests it.
+// It has no goroutines, timers or sockets, so tests control the order of all events.
 type lease struct {
 	name    string
 	process uint64
-	address string  // "": this gateway only votes
-	network network // nil without address
+	address string  // "" if this gateway only votes
+	network network // nil if address is ""
 	site    Site
 	send    func(to string, m message)
 	now     func() time.Time
@@ -95,44 +99,45 @@ type lease struct {
 
 	voters     []string
 	votersHash uint64
-	quietUntil time.Time // until then only the holder gets a promise
+	quietUntil time.Time // until this time, only the current owner gets a promise
 
-	promise     message // the last request that this gateway has accepted
+	promise     message // the last request that this gateway accepted
 	promiseEnd  time.Time
-	lastHeldAt  time.Time // when this gateway last knew of a holder
+	lastHeldAt  time.Time // when this gateway last knew of an owner
 	round       uint64
-	released    uint64    // the last round whose promises need no release
+	released    uint64    // the last round whose promises do not need to be released
 	roundBegan  time.Time // zero between rounds
-	granted     []string  // voters of this round
-	sendAt      time.Time // of the next request
+	granted     []string  // voters that granted this round
+	sendAt      time.Time // time of the next request
 	heldUntil   time.Time // zero unless this gateway holds the address
-	probedSince time.Time // zero unless it has the promises, and waits for its probe
-	failure     string    // of this gateway's last attempt; "" since a gateway has held the address
+	probedSince time.Time // zero unless this gateway has the promises and is waiting for its probe
+	failure     string    // why this gateway's last attempt failed; cleared once any gateway holds the address
 
 	handover handover
 	conflict conflict
-	clients  clientTable // of this gateway
-	copied   clientCopy  // of the last other holder
+	clients  clientTable // this gateway's clients
+	copied   clientCopy  // the clients of the most recent other owner
 }
 
-// hashOf identifies a site with its voters.
+// hashOf returns a hash that identifies a site and its voters.
 func hashOf(site string, sortedVoters []string) uint64 {
 	h := fnv.New64a()
 	h.Write([]byte(site + " " + strings.Join(sortedVoters, " ")))
 	return h.Sum64()
 }
 
-// readVoters notes a change of the voters. A start counts as one, since the former process may have made a promise.
+// readVoters checks whether the voters have changed. Startup counts as a change, because the previous process
+// may have made a promise.
 func (l *lease) readVoters(now time.Time) {
 	site, voters := l.site.Voters()
 	slices.Sort(voters)
 	if hash := hashOf(site, voters); hash != l.votersHash {
 		l.voters, l.votersHash, l.quietUntil = voters, hash, now.Add(promiseTime)
-		l.roundBegan = time.Time{} // its grants are for the former voters
+		l.roundBegan = time.Time{} // abandon the round, whose grants came from the previous voters
 	}
 }
 
-// receive handles a message. Call step after it.
+// receive handles a message. The caller must call step afterward.
 func (l *lease) receive(m message) {
 	now := l.now()
 	l.readVoters(now)
@@ -145,7 +150,7 @@ func (l *lease) receive(m message) {
 			if m.Successor != "" && m.Successor != l.name {
 				l.handover.askAfter = now.Add(headStart)
 			}
-			if m.Process == l.copied.process { // clients of an evacuated gateway may have come back since its last renewal
+			if m.Process == l.copied.process { // an evacuated gateway's clients may have come back since its last renewal
 				l.followClients(m)
 			}
 		}
@@ -157,7 +162,7 @@ func (l *lease) receive(m message) {
 		if m.Process == l.copied.process && m.Page != nil && l.copied.apply(m.Page) {
 			l.fetchClients(m.From)
 		}
-	case fetch: // also after a release
+	case fetch: // served even after a release
 		if m.Process == l.process {
 			l.send(m.From, message{Kind: clients, From: l.name, Process: l.process, Page: l.clients.pageAfter(m.Version)})
 		}
@@ -172,8 +177,8 @@ func (l *lease) receive(m message) {
 	}
 }
 
-// consider grants a request, unless another gateway may have this one's promise. Gateways without a vote also note the
-// promise, so that they know the holder.
+// consider grants a request unless another gateway may still hold this one's promise. Nonvoters record the
+// promise too, so that they know who the owner is.
 func (l *lease) consider(m message, now time.Time) {
 	isSame, isRenewal := m.Process == l.promise.Process, m.Address != ""
 	if m.Voters != l.votersHash || !isSame && now.Before(l.promiseEnd) || !isRenewal && now.Before(l.quietUntil) || isSame && m.Round < l.promise.Round {
@@ -205,7 +210,8 @@ func (l *lease) deliver(to string, m message) {
 	}
 }
 
-// step does all that is due, and returns the time of the next step. That is zero for a gateway that only votes.
+// step does everything that is due and returns the time of the next step, or the zero time if this gateway
+// only votes.
 func (l *lease) step() time.Time {
 	if l.network == nil {
 		return time.Time{}
@@ -213,12 +219,12 @@ func (l *lease) step() time.Time {
 	now := l.now()
 	l.readVoters(now)
 	if l.holds() && !now.Before(l.heldUntil) {
-		l.giveUp("no majority of the voters has answered in time", 0)
+		l.giveUp("no majority of the voters responded in time", 0)
 	}
 	if !l.roundBegan.IsZero() && now.Sub(l.roundBegan) >= roundTime {
 		l.roundBegan = time.Time{}
-		if !l.holds() { // the pause is random, since two gateways may have shared the votes
-			l.giveUp("no majority of the voters agrees", resendInterval+time.Duration(l.random.Int64N(int64(renewInterval))))
+		if !l.holds() { // the backoff is random because two gateways may have split the vote
+			l.giveUp("no majority of the voters granted the lease", resendInterval+time.Duration(l.random.Int64N(int64(renewInterval))))
 		}
 	}
 	if !l.isWon() && !now.Before(l.nextRequest()) {
@@ -238,7 +244,8 @@ func (l *lease) holds() bool { return !l.heldUntil.IsZero() }
 
 func (l *lease) isWon() bool { return !l.roundBegan.IsZero() && 2*len(l.granted) > len(l.voters) }
 
-// nextRequest returns the time of the next request. Gateways ask for a free address in the order of the voters' names.
+// nextRequest returns the time of the next request. Gateways request an unassigned address in the order of
+// the voters' names.
 func (l *lease) nextRequest() time.Time {
 	if l.holds() || !l.roundBegan.IsZero() || !l.probedSince.IsZero() {
 		return l.sendAt
@@ -253,7 +260,7 @@ func (l *lease) nextRequest() time.Time {
 	return slices.MaxFunc([]time.Time{l.sendAt, l.promiseEnd.Add(delay), l.quietUntil.Add(delay), l.handover.askAfter.Add(delay)}, time.Time.Compare)
 }
 
-// ask begins a round, or repeats its request.
+// ask starts a round or resends the current round's request.
 func (l *lease) ask(now time.Time) {
 	to := l.voters
 	if l.roundBegan.IsZero() {
@@ -296,7 +303,8 @@ func (l *lease) everybody() []string {
 	return slices.Compact(all)
 }
 
-// useRound is called with the promises of a majority. It holds the address, unless a probe has to come first.
+// useRound is called once a majority has promised. It adds or renews the address, unless a probe must be sent
+// first.
 func (l *lease) useRound() {
 	began := l.roundBegan
 	l.roundBegan = time.Time{}
@@ -305,39 +313,39 @@ func (l *lease) useRound() {
 	}
 	now := l.now()
 	if now.Sub(began) >= roundTime {
-		return // step asks again
+		return // step sends a new request
 	}
 	isNew := !l.holds()
 	l.heldUntil, l.sendAt, l.probedSince = now.Add(lifetime), began.Add(renewInterval), time.Time{}
 	switch err := l.network.hold(); {
 	case err != nil:
 		l.giveUp(err.Error(), restTime)
-	case l.now().Sub(began) >= roundTime: // the kernel might keep the address for longer than the promises
+	case l.now().Sub(began) >= roundTime: // the kernel might keep the address beyond the promises
 		l.giveUp("this gateway is too slow", 0)
 	case isNew:
-		l.log.Info("this gateway holds the site's address", "address", l.address)
-		l.sendAt = now // the next request names the holder
+		l.log.Info("this gateway acquired the virtual IP", "address", l.address)
+		l.sendAt = now // the next request announces the new owner
 		l.resetPreviousClients()
 	default:
 		l.search(l.name, l.process, now)
 	}
 }
 
-// resetPreviousClients is called when this gateway has taken the address. If it was also the previous holder, it has no copy, and
-// its clients keep their connections.
+// resetPreviousClients is called when this gateway has acquired the address. If it was also the previous
+// owner, it has no copy, and its clients keep their connections.
 func (l *lease) resetPreviousClients() {
-	family, _ := netip.ParseAddr(l.address) // New has formatted it
+	family, _ := netip.ParseAddr(l.address) // cannot fail: New formatted it
 	if all := l.copied.connections(family); len(all) > 0 {
 		l.network.reset(all)
 	}
 	l.copied = clientCopy{}
 }
 
-// isFree reports whether the last probe has got no answer. Otherwise it sends a probe, or gives up.
+// isFree reports whether the last probe got no response. Otherwise it sends another probe or gives up.
 func (l *lease) isFree() bool {
 	now, owner, err := l.now(), "", error(nil)
 	if l.probedSince.IsZero() {
-		l.endSearch() // it would delete the answer to this probe
+		l.endSearch() // otherwise it would delete the response to this probe
 		l.probedSince = now
 	} else if owner, err = l.network.owner(); owner == "" && err == nil {
 		return true
@@ -349,26 +357,27 @@ func (l *lease) isFree() bool {
 	case err != nil:
 		l.giveUp(err.Error(), restTime)
 	case now.Sub(l.probedSince) > inUseTime:
-		l.giveUp("another machine has it ("+owner+")", restTime)
+		l.giveUp("another host has it ("+owner+")", restTime)
 	default:
 		l.sendAt = l.now().Add(probeTime)
 	}
 	return false
 }
 
-// giveUp removes the address, and then frees the promises. This gateway asks again after pause.
+// giveUp removes the address and then releases the promises. This gateway requests the address again after
+// the given backoff.
 func (l *lease) giveUp(reason string, pause time.Duration) { l.giveUpTo("", reason, pause) }
 
-// giveUpTo is giveUp with a head start for the gateway successor, unless that is "".
+// giveUpTo is like giveUp but gives successor a head start, unless successor is "".
 func (l *lease) giveUpTo(successor, reason string, pause time.Duration) {
 	held := l.holds()
 	l.heldUntil, l.roundBegan, l.probedSince, l.failure = time.Time{}, time.Time{}, time.Time{}, reason
 	l.sendAt = l.now().Add(pause)
 	if held {
 		l.endSearch()
-		defer l.log.Info("this gateway gives up the site's address", "address", l.address, "reason", reason) // last: the log may block
+		defer l.log.Info("this gateway released the virtual IP", "address", l.address, "reason", reason) // deferred because logging may block
 		if err := l.network.drop(); err != nil {
-			l.failure, l.sendAt, l.released = err.Error(), l.now().Add(restTime), l.round // the promises outlast the address
+			l.failure, l.sendAt, l.released = err.Error(), l.now().Add(restTime), l.round // keep the promises, which outlast the address
 		}
 	}
 	if l.released < l.round {

@@ -7,10 +7,11 @@ import (
 	"time"
 )
 
-// firstHolder is the time in which a site that has started gets a holder.
+// firstHolder is the time within which a newly started site must have an owner.
 const firstHolder = 3 * time.Second
 
-// Cuts, pauses, crashes, late and repeated messages, changes of the voters, handovers, and clocks that differ by 3 %. No probe is answered.
+// At most one gateway has the address despite network partitions, pauses, crashes, late and duplicated
+// messages, voter changes, handovers, and clock rates that differ by 3%. Probes get no responses.
 func TestNeverTwoHolders(t *testing.T) {
 	moves := 0
 	for seed := range uint64(400) {
@@ -38,7 +39,7 @@ func TestNeverTwoHolders(t *testing.T) {
 		moves += c.moves
 	}
 	if moves < 2000 {
-		t.Errorf("the address was taken %d times, want enough for a proof", moves)
+		t.Errorf("the address was acquired %d times, too few for a meaningful test", moves)
 	}
 }
 
@@ -66,7 +67,7 @@ func TestMovesInTime(t *testing.T) {
 	}
 }
 
-// The promises end before a kernel that is late removes the address.
+// The promises expire before a late kernel removes the address.
 func TestProbeWaitsForLateKernel(t *testing.T) {
 	for seed := range uint64(30) {
 		c := newCluster(t, seed, 3, 3)
@@ -77,7 +78,8 @@ func TestProbeWaitsForLateKernel(t *testing.T) {
 	}
 }
 
-// The holder keeps the address without a gap while packets are lost, other gateways restart, and one is cut off from it.
+// The owner keeps the address without interruption while packets are lost, other gateways restart, and one is
+// cut off from it.
 func TestHolderStays(t *testing.T) {
 	c := newCluster(t, 1, 3, 3)
 	holder := c.awaitHolder(nil, firstHolder)
@@ -95,7 +97,7 @@ func TestHolderStays(t *testing.T) {
 	}
 	c.cuts[[2]*node{holder, others[0]}] = true
 	if c.run(time.Minute); c.moves != 1 || c.holder() != holder {
-		t.Errorf("the address was taken %d times, want once", c.moves)
+		t.Errorf("the address was acquired %d times, want once", c.moves)
 	}
 }
 
@@ -110,14 +112,14 @@ func TestNoAddressWithoutMajority(t *testing.T) {
 		c.run(lifetime)
 		gone := c.holder() == nil
 		if c.run(time.Minute); !gone || c.moves != 1 || !strings.Contains(holder.lease.failure, "no majority") {
-			t.Errorf("%d gateways: gone after its lifetime: %t; taken %d times; reason %q", gateways, gone, c.moves, holder.lease.failure)
+			t.Errorf("%d gateways: gone after its lifetime: %t; acquired %d times; reason %q", gateways, gone, c.moves, holder.lease.failure)
 		}
 	}
 }
 
 func TestSiteOfOneHoldsIt(t *testing.T) { newCluster(t, 1, 1, 1).awaitHolder(nil, firstHolder) }
 
-// Only the last gateway can hold the address, and it has no vote.
+// Only the last gateway can hold the address, and it is a nonvoter.
 func TestUnableGatewaysBlockNobody(t *testing.T) {
 	c := newCluster(t, 1, 4, 3)
 	c.nodes[0].holdErr, c.nodes[1].checkErr, c.nodes[2].onlyVotes = errKernel, errKernel, true
@@ -131,8 +133,8 @@ func TestForeignMachineKeepsIt(t *testing.T) {
 	c := newCluster(t, 1, 3, 3)
 	c.hasForeign = true
 	c.run(time.Minute)
-	if got := c.nodes[0].lease.failure; c.moves > 0 || got != "another machine has it (02:00:00:00:00:01)" {
-		t.Errorf("taken %d times, reason %q; want never, and the machine's hardware address", c.moves, got)
+	if got := c.nodes[0].lease.failure; c.moves > 0 || got != "another host has it (02:00:00:00:00:01)" {
+		t.Errorf("acquired %d times, reason %q; want 0 times and the other host's hardware address", c.moves, got)
 	}
 	c.hasForeign = false
 	c.awaitHolder(nil, restTime)

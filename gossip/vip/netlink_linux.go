@@ -20,12 +20,13 @@ func familyOf(a netip.Addr) uint8 {
 	return unix.AF_INET6
 }
 
-// changeAddress adds or renews (RTM_NEWADDR), or removes (RTM_DELADDR) an address of an interface. It gets its lifetime, and no route.
-// It is deprecated from the beginning, so IPv6 does not choose it as a source.
+// changeAddress adds or renews (RTM_NEWADDR) or removes (RTM_DELADDR) an address on an interface. An added
+// address has a limited lifetime and no route. It is deprecated from the start, so that IPv6 does not pick it
+// as a source address.
 func changeAddress(operation uint16, index int, p netip.Prefix, scope uint8, flags uint32) error {
 	b, _ := binary.Append(nil, native, unix.IfAddrmsg{Family: familyOf(p.Addr()), Prefixlen: uint8(p.Bits()), Scope: scope, Index: uint32(index)})
 	b = appendAttribute(b, unix.IFA_LOCAL, p.Addr().AsSlice())
-	b = appendAttribute(b, unix.IFA_ADDRESS, p.Addr().AsSlice()) // with it, a removal also compares the prefix length
+	b = appendAttribute(b, unix.IFA_ADDRESS, p.Addr().AsSlice()) // makes a removal compare the prefix length too
 	if operation == unix.RTM_NEWADDR {
 		b = appendAttribute(b, unix.IFA_FLAGS, unix.IFA_F_NOPREFIXROUTE|flags)
 		b = appendAttribute(b, unix.IFA_CACHEINFO, unix.IfaCacheinfo{Valid: uint32(lifetime / time.Second)})
@@ -33,7 +34,7 @@ func changeAddress(operation uint16, index int, p netip.Prefix, scope uint8, fla
 	return call(operation, b)
 }
 
-// changeNeighbour lets the kernel resolve a neighbour (RTM_NEWNEIGH), or forget it (RTM_DELNEIGH).
+// changeNeighbour makes the kernel resolve (RTM_NEWNEIGH) or forget (RTM_DELNEIGH) a neighbor.
 func changeNeighbour(operation uint16, index int, a netip.Addr) error {
 	b, _ := binary.Append(nil, native, unix.NdMsg{Family: familyOf(a), Ifindex: int32(index), Flags: unix.NTF_USE})
 	return call(operation, appendAttribute(b, unix.NDA_DST, a.AsSlice()))
@@ -46,7 +47,7 @@ func appendAttribute(b []byte, kind uint16, value any) []byte {
 	return b
 }
 
-// call sends a request to the kernel, and returns its error number.
+// call sends a netlink request to the kernel and returns the errno in the response, if any.
 func call(operation uint16, body []byte) error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	if err != nil {
@@ -61,7 +62,7 @@ func call(operation uint16, body []byte) error {
 	if _, err := unix.Write(fd, append(b, body...)); err != nil {
 		return err
 	}
-	var answer [unix.SizeofNlMsghdr + 4]byte // the rest repeats the request
+	var answer [unix.SizeofNlMsghdr + 4]byte // the rest of the response echoes the request
 	if _, err := unix.Read(fd, answer[:]); err != nil {
 		return err
 	}
@@ -71,7 +72,7 @@ func call(operation uint16, body []byte) error {
 	return nil
 }
 
-// list calls visit for each entry of a kernel table, with its header and its attributes by type.
+// list calls visit for each entry in a kernel table, passing its header and its attributes keyed by type.
 func list[Header any](operation int, family uint8, visit func(Header, map[uint16][]byte)) error {
 	b, err := syscall.NetlinkRIB(operation, int(family))
 	if err != nil {
@@ -100,14 +101,14 @@ func parse[Header any](b []byte, family uint8, visit func(Header, map[uint16][]b
 	return err
 }
 
-// ownAddress is an address of this machine.
+// ownAddress is an address assigned to this host.
 type ownAddress struct {
 	prefix netip.Prefix
-	index  int   // of its interface
+	index  int   // interface index
 	flags  uint8 // such as IFA_F_PERMANENT
 }
 
-// listAddresses returns the addresses of this machine that have the family of like.
+// listAddresses returns this host's addresses that are in the same family as like.
 func listAddresses(like netip.Addr) (all []ownAddress, err error) {
 	err = list(unix.RTM_GETADDR, familyOf(like), func(h unix.IfAddrmsg, attributes map[uint16][]byte) {
 		a, ok := netip.AddrFromSlice(attributes[unix.IFA_LOCAL])
@@ -119,7 +120,7 @@ func listAddresses(like netip.Addr) (all []ownAddress, err error) {
 	return all, err
 }
 
-// findNeighbour returns the hardware address of a neighbour, or nil if it has not answered.
+// findNeighbour returns the hardware address of a neighbor, or nil if it has not responded.
 func findNeighbour(index int, a netip.Addr) (hardware net.HardwareAddr, err error) {
 	err = list(unix.RTM_GETNEIGH, familyOf(a), func(h unix.NdMsg, attributes map[uint16][]byte) {
 		if isNeighbor(h, attributes, index, a) {
@@ -129,26 +130,26 @@ func findNeighbour(index int, a netip.Addr) (hardware net.HardwareAddr, err erro
 	return hardware, err
 }
 
-// isNeighbor reports whether an entry of the neighbor table is that of the address a on an interface.
+// isNeighbor reports whether a neighbor table entry is the one for address a on the given interface.
 func isNeighbor(h unix.NdMsg, attributes map[uint16][]byte, index int, a netip.Addr) bool {
 	to, _ := netip.AddrFromSlice(attributes[unix.NDA_DST])
 	return to == a && int(h.Ifindex) == index && h.State != unix.NUD_NOARP
 }
 
-// neighborWatch collects the hardware addresses that one entry of the neighbor table has over time.
+// neighborWatch collects the hardware addresses that one neighbor table entry takes on over time.
 type neighborWatch struct {
-	fd      int // gets the kernel's notifications
+	fd      int // receives the kernel's notifications
 	index   int
 	address netip.Addr
 }
 
-// Limits of a neighborWatch, whatever the network sends.
+// Limits that bound a neighborWatch no matter what the network sends.
 const (
 	maxNotifications = 4096
 	maxAnswers       = 8
 )
 
-// watchNeighbor starts a watch. The caller must end it.
+// watchNeighbor starts a watch. The caller must stop it.
 func watchNeighbor(index int, a netip.Addr) (*neighborWatch, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	if err != nil {
@@ -161,13 +162,13 @@ func watchNeighbor(index int, a netip.Addr) (*neighborWatch, error) {
 	return &neighborWatch{fd, index, a}, nil
 }
 
-// end returns the distinct hardware addresses since the start of the watch.
+// end stops the watch and returns the distinct hardware addresses that it saw.
 func (w *neighborWatch) end() (all []string) {
 	defer unix.Close(w.fd)
 	b := make([]byte, 4<<10)
 	for range maxNotifications {
 		n, err := unix.Read(w.fd, b)
-		if err == unix.ENOBUFS { // the kernel has dropped later notifications; the first ones follow
+		if err == unix.ENOBUFS { // the kernel dropped later notifications, but the earlier ones can still be read
 			continue
 		}
 		if err != nil {

@@ -12,11 +12,12 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// resetPauses are the pauses before each attempt to reset all connections. A packet may be lost, or a device may have missed the
-// first announcements. Linux answers one attempt in 0.5 s at most.
+// resetPauses are the delays before each attempt to reset all connections. There are several attempts because
+// a packet may be lost or a device may have missed the first announcements. Linux responds to at most one
+// attempt every 0.5 s.
 var resetPauses = []time.Duration{0, time.Second, 2 * time.Second, 5 * time.Second}
 
-// Resets are paced to 2,000 a second, since each one brings a new connection.
+// Resets are paced at 2,000 per second, because each one triggers a new connection.
 const (
 	resetBurst      = 20
 	resetBurstPause = 10 * time.Millisecond
@@ -39,33 +40,35 @@ func (k *kernel) reset(connections []Connection) {
 				}
 				if err := tickle(address, index, c); err != nil && failure == nil {
 					failure = err
-					k.log.Warn("a client of the previous holder may notice the move of the virtual IP only by its keep-alive", "client", c.Client, "error", err)
+					k.log.Warn("a client of the previous owner may not notice that the virtual IP moved until its next keep-alive", "client", c.Client, "error", err)
 				}
 			}
 		}
 	}()
 }
 
-// tickle makes a client notice that its connection to the previous holder is gone. It sends a SYN with the ports of that
-// connection. The client answers with an ACK (RFC 5961, section 4), and this kernel answers the ACK with a RST that has the right
-// sequence number.
+// tickle makes a client notice that its connection to the previous owner is gone. It sends a SYN with that
+// connection's ports. The client responds with an ACK (RFC 5961, section 4), and the local kernel responds to
+// the ACK with a RST that has the right sequence number.
 //
-// It can't harm a connection to this gateway: the kernel does not connect a socket whose addresses and ports are in use.
+// It cannot harm a connection to this gateway, because the kernel does not connect a socket whose addresses
+// and ports are already in use.
 func tickle(address netip.Addr, index int, c Connection) error {
 	fd, err := unix.Socket(int(familyOf(address)), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("socket: %w", err)
 	}
-	defer unix.Close(fd) // at once, so that the socket is not in the way if the client connects from the same port again
+	defer unix.Close(fd) // close right away, so that the socket is not in the way if the client reconnects from the same port
 
-	// In repair mode a socket may share the listener's port. SO_REUSEPORT would allow that to other processes, too.
+	// In repair mode a socket may share the listener's port. SO_REUSEPORT would let other processes do so
+	// too.
 	if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_ON); err != nil {
 		return fmt.Errorf("TCP_REPAIR: %w", err)
 	}
 	if err := unix.Bind(fd, socketAddress(netip.AddrPortFrom(address, c.Port), index)); err != nil {
 		return fmt.Errorf("bind: %w", err)
 	}
-	if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF); err != nil { // or connect would send nothing
+	if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF); err != nil { // otherwise connect would send nothing
 		return fmt.Errorf("TCP_REPAIR: %w", err)
 	}
 	err = unix.Connect(fd, socketAddress(c.Client, index))
@@ -76,7 +79,8 @@ func tickle(address netip.Addr, index int, c Connection) error {
 	return fmt.Errorf("connect: %w", err)
 }
 
-// socketAddress converts an address. The kernel uses the index of the interface only if the address is link-local.
+// socketAddress converts a to a Sockaddr. The kernel uses the interface index only if the address is
+// link-local.
 func socketAddress(a netip.AddrPort, index int) unix.Sockaddr {
 	if a.Addr().Is4() {
 		return &unix.SockaddrInet4{Addr: a.Addr().As4(), Port: int(a.Port())}

@@ -10,25 +10,26 @@ import (
 	"time"
 )
 
-// cluster is a simulated site. Each run is decided by its seed. It fails the test if two kernels have the address.
+// cluster is a simulated site whose behavior is determined by its seed. It fails the test if two kernels have
+// the address at the same time.
 type cluster struct {
 	t      *testing.T
 	seed   uint64
 	random *rand.Rand
 	now    time.Duration // the true time
 	nodes  []*node
-	events []event // by time
+	events []event // sorted by time
 
-	delay         func() time.Duration // of a message
-	loss          float64              // share of the messages that are lost; as many are repeated
+	delay         func() time.Duration // latency of a message
+	loss          float64              // fraction of messages that are dropped; the same fraction is duplicated
 	cuts          map[[2]*node]bool    // from, to
-	keepMax       time.Duration        // the longest time for which a kernel keeps the address
-	isProbed      bool                 // probes get answers; otherwise only the promises keep two holders apart
-	hasForeign    bool                 // another machine has the address
-	hasHadForeign bool                 // so a conflict may be reported
-	isIPv6        bool                 // only gateways without the address hear a second machine
-	sent          int                  // messages
-	moves         int                  // times that a kernel has got the address
+	keepMax       time.Duration        // the longest that a kernel keeps the address
+	isProbed      bool                 // probes get responses; otherwise only the promises prevent two owners
+	hasForeign    bool                 // an unrelated host has the address
+	hasHadForeign bool                 // one had it at some point, so a conflict may be reported
+	isIPv6        bool                 // only gateways without the address can detect a second host
+	sent          int                  // number of messages sent
+	moves         int                  // number of times that a kernel acquired the address
 }
 
 type event struct {
@@ -40,23 +41,23 @@ type event struct {
 type node struct {
 	*cluster
 	name        string
-	rate        float64 // of its clock
+	rate        float64 // clock rate
 	voterNames  []string
-	lease       *lease // nil: no process
-	steps       int    // identifies the one timer that counts
+	lease       *lease // nil while the process is not running
+	steps       int    // identifies the current timer
 	pausedUntil time.Duration
-	hasUntil    time.Duration // its kernel has the address
+	hasUntil    time.Duration // when its kernel removes the address
 	onlyVotes   bool
 	raftLeader  string
 	checkErr    error
 	holdErr     error
 	dropErr     error
 	fitness     Fitness
-	heard       []string // answers to its last call of listen
+	heard       []string // responses to its last call to listen
 	resets      []Connection
 }
 
-// newCluster returns a site whose gateways run. The first ones are the voters.
+// newCluster returns a site of running gateways, the first of which are the voters.
 func newCluster(t *testing.T, seed uint64, gateways, voters int) *cluster {
 	c := &cluster{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), cuts: map[[2]*node]bool{}, keepMax: lifetimeMax,
 		delay: func() time.Duration { return time.Millisecond }}
@@ -104,7 +105,8 @@ func (c *cluster) holder() *node {
 	return nil
 }
 
-// awaitHolder runs until another gateway than former has the address, for at most limit.
+// awaitHolder runs the simulation until a gateway other than the given one has the address, for at most
+// limit.
 func (c *cluster) awaitHolder(former *node, limit time.Duration) *node {
 	c.t.Helper()
 	for end := c.now + limit; c.now <= end; c.run(time.Millisecond) {
@@ -112,7 +114,7 @@ func (c *cluster) awaitHolder(former *node, limit time.Duration) *node {
 			return n
 		}
 	}
-	c.t.Fatalf("seed %d: no new holder after %s", c.seed, limit)
+	c.t.Fatalf("seed %d: no new owner after %s", c.seed, limit)
 	return nil
 }
 
@@ -140,12 +142,12 @@ func (n *node) start() {
 
 func (n *node) stop() {
 	if n.lease != nil && n.now >= n.pausedUntil {
-		n.lease.giveUp("it stops", 0)
+		n.lease.giveUp("it is shutting down", 0)
 	}
 	n.lease = nil
 }
 
-// whenRunning calls do after the pause of the process, unless that has ended.
+// whenRunning calls do as soon as the process is not paused, unless it has exited.
 func (n *node) whenRunning(do func()) {
 	switch {
 	case n.lease == nil:
@@ -174,7 +176,7 @@ func (n *node) send(name string, m message) {
 	to := n.nodes[slices.Index(n.Alive(), name)]
 	n.sent++
 	if m.Conflict != "" && !n.hasHadForeign {
-		n.t.Fatalf("seed %d: at %s, %s reports a conflict with %s, but there is no other machine", n.seed, n.now, n.name, m.Conflict)
+		n.t.Fatalf("seed %d: at %s, %s reports a conflict with %s, but there is no other host", n.seed, n.now, n.name, m.Conflict)
 	}
 	for !n.cuts[[2]*node{n, to}] && n.random.Float64() >= n.loss {
 		n.after(n.delay(), func() { to.whenRunning(func() { to.lease.receive(m); to.step() }) })
@@ -199,7 +201,7 @@ func (n *node) reset(all []Connection)     { n.resets = append(n.resets, all...)
 
 const foreignHardware = "02:00:00:00:00:01"
 
-// listen hears all other machines with the address. The hardware address of a gateway is its name.
+// listen detects all other hosts that have the address. A gateway's hardware address is its name.
 func (n *node) listen() error {
 	n.heard = nil
 	for _, other := range n.nodes {
@@ -248,9 +250,9 @@ func (n *node) drop() error {
 	return n.dropErr
 }
 
-var errKernel = errors.New("the kernel refuses")
+var errKernel = errors.New("rejected by the kernel")
 
-// addFault begins a random fault, or ends some. Half of the faults are at the holder.
+// addFault injects a random fault or clears some. Half of the faults affect the owner.
 func (c *cluster) addFault() {
 	n, other := c.nodes[c.random.IntN(len(c.nodes))], c.nodes[c.random.IntN(len(c.nodes))]
 	if h := c.holder(); h != nil && c.random.IntN(2) == 0 {
@@ -290,8 +292,8 @@ func (c *cluster) endFaults() {
 	}
 }
 
-// changeVoters adds or removes a voter as raft does: a majority of the new voters learns of it before the next change. The first
-// gateway always has the newest voters.
+// changeVoters adds or removes a voter the way raft does: a majority of the new voters learns of the change
+// before the next one. The first gateway always has the latest set of voters.
 func (c *cluster) changeVoters(changed *node) {
 	voters := slices.DeleteFunc(slices.Clone(c.nodes[0].voterNames), func(name string) bool { return name == changed.name })
 	if len(voters) == len(c.nodes[0].voterNames) || len(voters) == 0 {

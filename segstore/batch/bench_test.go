@@ -52,7 +52,7 @@ func BenchmarkDecode(b *testing.B) {
 	}
 }
 
-// The time of BenchmarkVerify grows with the batch. That of BenchmarkRewrite must not.
+// BenchmarkVerify takes longer for larger batches. BenchmarkRewrite must not.
 func BenchmarkVerify(b *testing.B) {
 	forSizes(b, func(b *testing.B, encoded []byte) {
 		b.SetBytes(int64(len(encoded)))

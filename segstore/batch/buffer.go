@@ -5,25 +5,24 @@ import (
 	"sync"
 )
 
-// IdleBytesMax is the size of the largest buffer that a Builder keeps after a Reset.
+// IdleBytesMax is the size of the largest buffer that a Builder retains after Reset.
 const IdleBytesMax = 8 << 10
 
-// ownBytesMin is the size of a Builder's first buffer. It fits one record of a sensor.
+// ownBytesMin is the size of a Builder's first buffer, which is enough for one sensor record.
 const ownBytesMin = 256
 
-// The sizes of larger buffers are powers of two, with a pool for each size. A builder
-// that needs a larger buffer returns the smaller one to its pool. The largest fits any
-// batch, also after the drain has added headers to its records.
+// Larger buffers have power-of-two sizes, with one pool per size. A builder that outgrows a buffer returns it
+// to its pool. The largest size fits any batch, even after the drain has added headers to its records.
 const (
 	pooledBitsMin = 14 // 16 KiB
-	pooledBitsMax = 22 // 4 MiB. Without added headers, a batch has at most 3 MiB
+	pooledBitsMax = 22 // 4 MiB; without added headers a batch is at most 3 MiB
 )
 
 var bufferPools [pooledBitsMax - pooledBitsMin + 1]sync.Pool
 
 type pooledBuffer struct{ b []byte }
 
-// takeBuffer returns an empty buffer for at least size bytes.
+// takeBuffer returns an empty buffer with a capacity of at least size bytes.
 func takeBuffer(size int) *pooledBuffer {
 	class := max(bits.Len(uint(size-1)), pooledBitsMin) - pooledBitsMin
 	if p, ok := bufferPools[class].Get().(*pooledBuffer); ok {
@@ -37,7 +36,7 @@ func (p *pooledBuffer) returnToPool() {
 	bufferPools[class].Put(p)
 }
 
-// reserve makes room for size bytes more.
+// reserve ensures that there is space for size more bytes.
 func (b *Builder) reserve(size int) {
 	need := len(b.records) + size
 	switch {
@@ -53,7 +52,7 @@ func (b *Builder) reserve(size int) {
 	}
 }
 
-// release removes all records, and returns the pooled buffer.
+// release removes all records and returns the pooled buffer to its pool.
 func (b *Builder) release() {
 	if b.pooled != nil {
 		b.pooled.returnToPool()

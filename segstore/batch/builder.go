@@ -9,45 +9,48 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Builder makes batches. Append encodes each record at once, so the caller may
-// reuse the record and its slices. AppendTo returns the finished batch. A Builder is
-// used by one goroutine at a time, and in steady state allocates nothing.
+// Builder builds batches. Append encodes each record immediately, so the caller may reuse the record and its
+// slices. AppendTo produces the finished batch. A Builder is not safe for concurrent use, and it does not
+// allocate in steady state.
 //
-// A partition keeps its Builder while it waits for records. So that a thousand
-// idle partitions need little memory, Reset keeps at most IdleBytesMax of buffer and
-// returns larger ones to a pool that all builders share.
+// A partition keeps its Builder while it waits for records. To keep the memory use of a thousand idle
+// partitions low, Reset retains a buffer of at most IdleBytesMax and returns larger ones to a pool that all
+// builders share.
 type Builder struct {
 	codec   metadata.Codec
-	records []byte        // the records section, uncompressed; it uses the memory of own or pooled
-	own     []byte        // buffer of at most IdleBytesMax, kept after Reset
-	pooled  *pooledBuffer // buffer for larger batches, nil if own is large enough; Reset returns it to its pool
+	records []byte        // the uncompressed records section, backed by own or pooled
+	own     []byte        // buffer of at most IdleBytesMax, retained across Reset
+	pooled  *pooledBuffer // buffer for larger batches, or nil if own is large enough; Reset returns it to its pool
 	count   int32
 	base    int64 // timestamp of the first record; the others are stored relative to it
 	max     int64 // largest timestamp
 
 	clockUnset bool
-	level      int // of gzip
+	level      int // gzip compression level
 }
 
 // NewBuilder returns a Builder that compresses with codec.
 func NewBuilder(codec metadata.Codec) *Builder { return &Builder{codec: codec} }
 
-// Count returns the number of records so far.
+// Count returns the number of records appended so far.
 func (b *Builder) Count() int { return int(b.count) }
 
-// Size returns the bytes of the batch so far, header included, uncompressed.
-// The finished batch is never larger.
+// Size returns the uncompressed size in bytes of the batch so far, including the header. The finished batch
+// is never larger.
 func (b *Builder) Size() int { return HeaderLen + len(b.records) }
 
-// MarkClockUnset sets the bit of Header.ClockUnset until the next Reset.
+// MarkClockUnset sets the Header.ClockUnset bit until the next Reset.
 func (b *Builder) MarkClockUnset() { b.clockUnset = true }
 
-// SizeAlone returns the size of a batch with only r, uncompressed, or a few bytes more.
+// SizeAlone returns the uncompressed size of a batch that contains only r. It may overestimate by a few
+// bytes.
 func SizeAlone(r *Record) int { return HeaderLen + overheadMax + payloadLen(r) }
 
-// Append adds r to the batch; r.Offset is not used. If r does not fit any more, full is
-// true: finish this batch, and append r to the next one. Only a batch of one record exceeds
-// metadata.BatchBytesMax. If r is too large for any batch, the error is ErrTooLarge.
+// Append adds r to the batch, ignoring r.Offset. If r does not fit, Append adds nothing and returns full =
+// true, and the caller should finish this batch and append r to the next one. Only a single-record batch can
+// exceed metadata.BatchBytesMax.
+//
+// Append returns [ErrTooLarge] if r is too large for any batch.
 func (b *Builder) Append(r *Record) (full bool, err error) {
 	payload := payloadLen(r)
 	if size := payload + overheadMax; HeaderLen+size > metadata.LargeBatchBytesMax {
@@ -74,9 +77,10 @@ func (b *Builder) Append(r *Record) (full bool, err error) {
 	return false, nil
 }
 
-// AppendTo appends the finished batch to dst, compressed if that makes it smaller.
-// Its base offset is 0 and its leader epoch -1, until a leader calls Stamp. The
-// Builder keeps its records until Reset.
+// AppendTo appends the finished batch to dst, compressing it if that makes it smaller. The base offset is 0
+// and the leader epoch is -1 until a leader calls Stamp. The Builder keeps its records until Reset.
+//
+// AppendTo returns [ErrEmpty] if there are no records. It also fails if the codec is unknown.
 func (b *Builder) AppendTo(dst []byte, p Producer) ([]byte, error) {
 	if b.count == 0 {
 		return dst, ErrEmpty
@@ -100,7 +104,8 @@ func (b *Builder) AppendTo(dst []byte, p Producer) ([]byte, error) {
 	return out, nil
 }
 
-// putHeader writes the header of an encoded batch. The CRC covers the other fields, so it is last.
+// putHeader writes the header of an encoded batch. The CRC is written last because it covers the other
+// fields.
 func (b *Builder) putHeader(encoded []byte, attributes int16, p Producer) {
 	Stamp(encoded, 0, -1)
 	be.PutUint32(encoded[posLength:], uint32(len(encoded)-lengthEnd))

@@ -48,7 +48,7 @@ func TestAppendToKeepsTheBuffer(t *testing.T) {
 	}
 }
 
-// Records that do not compress are stored as they are.
+// Incompressible records are stored uncompressed.
 func TestIncompressibleRecords(t *testing.T) {
 	noise := make([]byte, 1000)
 	rng := newRand(1)
@@ -76,7 +76,7 @@ func TestAppendCopiesTheRecord(t *testing.T) {
 	copy(value, "other")
 	encoded, _ := b.AppendTo(nil, NoProducer)
 	if got := decode(t, encoded); string(got[0].Value) != "first" {
-		t.Errorf("value is %q after the caller has changed its buffer, want first", got[0].Value)
+		t.Errorf("value is %q after the caller changed its buffer, want first", got[0].Value)
 	}
 }
 
@@ -112,7 +112,7 @@ func TestBatchSizeLimit(t *testing.T) {
 	}
 }
 
-// The size limit of a record does not depend on the records before it.
+// A record's size limit does not depend on the records before it.
 func TestLargestRecord(t *testing.T) {
 	longest := metadata.LargeBatchBytesMax - SizeAlone(&Record{Value: make([]byte, 2_000_000)}) + 2_000_000
 	for _, before := range []int{0, 1} {
@@ -130,7 +130,7 @@ func TestLargestRecord(t *testing.T) {
 			t.Errorf("a longer one after %d others: full %v, %v; want ErrTooLarge", before, full, err)
 		}
 		if b.Count() != count {
-			t.Errorf("%d records after a refused one, want %d", b.Count(), count)
+			t.Errorf("%d records after a rejected one, want %d", b.Count(), count)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func TestUnknownCodec(t *testing.T) {
 	}
 }
 
-// After a large batch a builder keeps a small buffer only.
+// After a large batch, a builder retains only a small buffer.
 func TestResetFreesLargeBuffers(t *testing.T) {
 	for _, size := range []int{100, IdleBytesMax, 3 * IdleBytesMax, metadata.BatchBytesMax / 2} {
 		b := NewBuilder(metadata.CodecNone)
@@ -166,7 +166,7 @@ func TestResetFreesLargeBuffers(t *testing.T) {
 	}
 }
 
-// Buffers move between builders. No two builders use the same one at a time.
+// Buffers move between builders, but no two builders use the same buffer at the same time.
 func TestPooledBuffersAreNotShared(t *testing.T) {
 	builders := make([]*Builder, 4)
 	for i := range builders {
@@ -194,7 +194,7 @@ func TestBuildAllocatesNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector empties pools at random")
 	}
-	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // it would empty the pools
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a garbage collection would empty the pools
 	for _, records := range [][]Record{readings(100), readings(3000)} {
 		for _, codec := range codecs {
 			b := NewBuilder(codec)

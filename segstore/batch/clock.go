@@ -5,36 +5,37 @@ import (
 	"strconv"
 )
 
-// Gateways boot without a clock. Until the clock is set, each record gets a header with the name of the
-// boot and the time since then, and its batch is marked by a bit (see Header.ClockUnset). When the
-// wall-clock time of that boot is known, the times of the batch are corrected.
+// Gateways boot without a valid clock. Until the clock is set, each record gets a header with the name of the
+// current boot and the time since boot, and its batch is flagged (see Header.ClockUnset). Once the wall-clock
+// time of that boot is known, the batch's timestamps are corrected.
 //
-// The producer fields of the batch header identify the clock (see ClockID). So not every batch has to
-// be decompressed to correct its times.
+// The producer fields of the batch header identify the clock (see ClockID), so not every batch has to be
+// decompressed to correct its timestamps.
 
-// HeaderClock is the key of the header of records that were taken before the clock was set. Its value
-// is "unset <boot> <ms since that boot>".
+// HeaderClock is the key of the header on records that were received before the clock was set. Its value is
+// "unset <boot> <ms since that boot>".
 const HeaderClock = "cistern.clock"
 
-// ClockID identifies a clock that was not set: the wall clock of one process, until it is
-// changed. The times of all batches with the same ClockID are wrong by the same amount.
+// ClockID identifies a clock that was not set, namely the wall clock of one process up to the point where it
+// is changed. The timestamps of all batches with the same ClockID are off by the same amount.
 type ClockID struct {
-	Producer int64 // producer id of the batch; negative on a site of one
-	Number   int16 // number of the clock, from 1 on. The header has it as the producer epoch
+	Producer int64 // the batch's producer ID; negative on a standalone gateway
+	Number   int16 // the clock's number, starting at 1; stored in the header as the producer epoch
 }
 
-// ClockID returns the clock of a batch with ClockUnset. ok is false if the producer fields name none.
+// ClockID returns the clock of a batch that has ClockUnset. ok is false if the producer fields do not
+// identify one.
 func (h *Header) ClockID() (id ClockID, ok bool) {
 	return ClockID{h.Producer.ID, h.Producer.Epoch}, h.ClockUnset() && h.Producer.Epoch > 0
 }
 
 const (
 	clockUnsetWord = "unset "
-	bootNameMax    = 64 // bytes of a boot's name
+	bootNameMax    = 64 // maximum length of a boot name in bytes
 )
 
-// AppendClockMark appends the value of HeaderClock. boot names the last boot of the computer, without
-// spaces. monotonic is the time since then in ms.
+// AppendClockMark appends a HeaderClock value to dst. boot identifies the host's current boot and must not
+// contain spaces. monotonic is the time since boot in milliseconds.
 func AppendClockMark(dst []byte, boot string, monotonic int64) []byte {
 	dst = append(dst, clockUnsetWord...)
 	dst = append(dst, boot...)
@@ -42,7 +43,7 @@ func AppendClockMark(dst []byte, boot string, monotonic int64) []byte {
 	return strconv.AppendInt(dst, monotonic, 10)
 }
 
-// ParseClockMark reverses AppendClockMark. boot shares value's memory.
+// ParseClockMark is the inverse of AppendClockMark. The returned boot aliases value.
 func ParseClockMark(value []byte) (boot []byte, monotonic int64, ok bool) {
 	rest, ok := bytes.CutPrefix(value, []byte(clockUnsetWord))
 	if !ok {
@@ -52,12 +53,13 @@ func ParseClockMark(value []byte) (boot []byte, monotonic int64, ok bool) {
 	if !ok || len(boot) == 0 || len(boot) > bootNameMax {
 		return nil, 0, false
 	}
-	// strconv would copy the number, for every record until the clock is set.
+	// Avoid strconv, which would copy the number for every record until the clock is set.
 	monotonic, ok = decimal(number)
 	return boot, monotonic, ok
 }
 
-// monotonicMax is longer than any computer runs, and small enough that a wall clock time can be added.
+// monotonicMax exceeds the uptime of any host, yet is small enough that adding a wall-clock time cannot
+// overflow.
 const monotonicMax = 1 << 50
 
 func decimal(digits []byte) (v int64, ok bool) {
@@ -73,8 +75,8 @@ func decimal(digits []byte) (v int64, ok bool) {
 	return v, v <= monotonicMax
 }
 
-// ClockMark returns the value of r's HeaderClock if it is the last header, where gateways put it; else
-// nil.
+// ClockMark returns the value of r's HeaderClock if that is the last header, which is where gateways put it.
+// Otherwise it returns nil.
 func (r *Record) ClockMark() []byte {
 	if n := len(r.Headers); n > 0 && r.Headers[n-1].Key == HeaderClock {
 		return r.Headers[n-1].Value

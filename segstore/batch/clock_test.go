@@ -54,8 +54,7 @@ func TestClockMarkOnlyInLastHeader(t *testing.T) {
 	}
 }
 
-// The bit for an unset clock does not affect the rest of the batch. Rewrite clears it unless
-// KeepClockUnset is set.
+// The ClockUnset bit does not affect the rest of the batch. Rewrite clears it unless KeepClockUnset is set.
 func TestClockUnsetBit(t *testing.T) {
 	b := NewBuilder(metadata.CodecZstd)
 	records := readings(30)

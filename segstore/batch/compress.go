@@ -13,36 +13,37 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Encoders are shared by all builders, because one needs more memory than an idle
-// partition may have. The garbage collector frees those that were not used for a while.
+// Encoders are shared by all builders, because a single encoder needs more memory than an idle partition can
+// afford. The garbage collector frees those that have not been used for a while.
 var (
 	zstdEncoders   = sync.Pool{New: newZstdEncoder}
 	lz4Compressors = sync.Pool{New: func() any { return new(lz4.Compressor) }}
 )
 
-// SmallBytes is the size up to which a stored batch may be uncompressed although its stream has a codec: one page of the
-// journal. Package ingest has the reasons. Whoever sends such a batch over a slow link compresses it.
+// SmallBytes is the size up to which a stored batch may be left uncompressed even though its stream has a
+// codec. It equals one journal page; package ingest explains why. Code that sends such a batch over a slow
+// link compresses it first.
 const SmallBytes = 4 << 10
 
-// zstdWindow is how far back zstd looks for repetitions. Records resemble their neighbours in the
-// batch, so a larger window would find little, and cost memory here and at every reader.
+// zstdWindow is how far back zstd looks for matches. Records mostly resemble their neighbors in the batch, so
+// a larger window would find little and would cost memory both here and in every reader.
 const zstdWindow = 128 << 10
 
 func newZstdEncoder() any {
 	e, err := zstd.NewWriter(nil,
 		zstd.WithEncoderLevel(zstd.SpeedFastest),
 		zstd.WithWindowSize(zstdWindow),
-		zstd.WithEncoderConcurrency(1), // of one encoder; the pool has one for each concurrent caller
+		zstd.WithEncoderConcurrency(1), // per encoder; the pool provides one encoder per concurrent caller
 		zstd.WithLowerEncoderMem(true),
-		zstd.WithEncoderCRC(false)) // the batch has its own
+		zstd.WithEncoderCRC(false)) // the batch has its own CRC
 	if err != nil {
 		panic(err) // unreachable: the options are constants
 	}
 	return e
 }
 
-// compress appends src to dst, compressed, and reports whether that made it any
-// shorter. If it did not, dst is returned as it was. level is for gzip.
+// compress appends the compressed form of src to dst and reports whether it is shorter than src. If it is
+// not, dst is returned unchanged. level applies only to gzip.
 func compress(codec metadata.Codec, level int, dst, src []byte) (_ []byte, shorter bool, err error) {
 	start := len(dst)
 	switch codec {
@@ -70,9 +71,9 @@ func compress(codec metadata.Codec, level int, dst, src []byte) (_ []byte, short
 	return dst, true, nil
 }
 
-// appendSnappy writes one plain block, as librdkafka and franz-go do. Java
-// writes a frame of 32 KiB blocks around it (xerial) and reads both. The plain
-// form is smaller, and begins with its size, so that a reader can allocate for it.
+// appendSnappy appends a single unframed block, as librdkafka and franz-go do. The Java client writes xerial
+// framing with 32 KiB blocks but reads both forms. The unframed form is smaller and starts with its
+// decompressed size, so a reader can allocate up front.
 func appendSnappy(dst, src []byte) []byte {
 	start := len(dst)
 	dst = slices.Grow(dst, snappy.MaxEncodedLen(len(src)))
@@ -80,18 +81,17 @@ func appendSnappy(dst, src []byte) []byte {
 	return dst[:start+len(block)]
 }
 
-// The LZ4 frame that is written: independent blocks of at most 64 KiB, without
-// checksums of its own (the batch has one). Kafka's clients write the same,
-// and it keeps a reader's buffer small. The header is always the same, which
-// makes its checksum byte a constant too.
+// LZ4 frames are written with independent blocks of at most 64 KiB and no checksums, because the batch has
+// its own. Kafka clients do the same, and it keeps a reader's buffer small. The frame header never varies, so
+// its checksum byte is a constant too.
 const (
 	lz4FrameHeader = "\x04\x22\x4d\x18" + // magic
 		"\x60" + // version 1, independent blocks
 		"\x40" + // blocks of at most 64 KiB
-		"\x82" // second byte of the XXH32 of the two bytes before
+		"\x82" // second byte of the XXH32 of the previous two bytes
 	lz4BlockMax  = 64 << 10
-	lz4BlockRaw  = 1 << 31 // this bit of a block's size means that the block is not compressed
-	lz4BlockSize = 4       // bytes of a block's size; the size 0 ends the frame
+	lz4BlockRaw  = 1 << 31 // set in a block's size field if the block is uncompressed
+	lz4BlockSize = 4       // length of a block's size field; a size of 0 ends the frame
 )
 
 func appendLZ4(dst, src []byte) ([]byte, error) {

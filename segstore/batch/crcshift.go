@@ -2,12 +2,11 @@ package batch
 
 import "hash/crc32"
 
-// CRC arithmetic: a CRC is the remainder of a polynomial over GF(2) modulo a
-// fixed one, written with x^0 in the highest bit. Appending n zero bytes
-// multiplies it by x^8n.
+// A CRC is the remainder of a polynomial over GF(2) modulo a fixed polynomial, written with x^0 in the
+// highest bit. Appending n zero bytes to the input multiplies it by x^8n.
 
-// shiftPower[k][d] is x^(8·d·256^k) modulo the CRC-32C polynomial: the factor
-// for n bytes is the product of one entry per base-256 digit of n.
+// shiftPower[k][d] is x^(8·d·256^k) modulo the CRC-32C polynomial. The factor for n bytes is the product of
+// one entry per base-256 digit of n.
 var shiftPower = makeShiftPower()
 
 const (
@@ -15,8 +14,8 @@ const (
 	crcXByte = 1 << 31 >> 8 // x^8
 )
 
-// shift returns the remainder c after n more zero bytes. It takes one multiplication
-// for each base-256 digit of n.
+// shift returns the remainder c after appending n zero bytes. It takes one multiplication per base-256 digit
+// of n.
 func shift(c uint32, n int) uint32 {
 	for k := 0; n > 0; k, n = k+1, n>>8 {
 		if d := n & 0xff; d != 0 {
@@ -26,8 +25,8 @@ func shift(c uint32, n int) uint32 {
 	return c
 }
 
-// polyMul multiplies modulo the CRC-32C polynomial, four bits of a at a time:
-// a loop over single bits takes twice as long.
+// polyMul multiplies a and b modulo the CRC-32C polynomial. It processes four bits of a at a time, which is
+// twice as fast as a loop over single bits.
 func polyMul(a, b uint32) uint32 {
 	b8 := b // x^0 is the highest of four bits
 	b4 := timesX(b8)

@@ -21,8 +21,8 @@ var (
 	lz4Readers   = sync.Pool{New: func() any { return lz4.NewReader(nil) }}
 )
 
-// zstdWindowMax is the window that every decoder should support, by RFC 8878. It only matters for
-// frames without their size.
+// zstdWindowMax is the window size that RFC 8878 recommends every decoder support. It matters only for frames
+// that do not declare their content size.
 const zstdWindowMax = 8 << 20
 
 func newZstdDecoder() any {
@@ -30,15 +30,15 @@ func newZstdDecoder() any {
 		zstd.WithDecoderConcurrency(1),
 		zstd.WithDecoderLowmem(true),
 		zstd.WithDecoderMaxWindow(zstdWindowMax),
-		zstd.WithDecodeAllCapLimit(true)) // never beyond the caller's buffer
+		zstd.WithDecodeAllCapLimit(true)) // never decode past the capacity of the caller's buffer
 	if err != nil {
 		panic(err) // unreachable: the options are constants
 	}
 	return d
 }
 
-// decompress returns src decompressed, at most sizeMax bytes, or src itself if there is nothing to do. It reuses buf if that
-// is large enough.
+// decompress decompresses src to at most sizeMax bytes, reusing buf if it is large enough. If the codec is
+// CodecNone, it returns src itself.
 func decompress(buf []byte, codec metadata.Codec, src []byte, sizeMax int) (out []byte, err error) {
 	switch codec {
 	case metadata.CodecNone:
@@ -64,17 +64,17 @@ func decompress(buf []byte, codec metadata.Codec, src []byte, sizeMax int) (out 
 }
 
 func tooLarge(sizeMax int) error {
-	return fmt.Errorf("%w: its records take more than %d bytes", ErrTooLarge, sizeMax)
+	return fmt.Errorf("%w: its records exceed %d bytes", ErrTooLarge, sizeMax)
 }
 
-// The first buffer for output of unknown size is decompressGrowth times as large as
-// the input. It grows by the same factor, up to sizeMax.
+// When the output size is unknown, the first buffer is decompressGrowth times the size of the input. It grows
+// by the same factor, up to sizeMax.
 const (
 	decompressGrowth = 4
 	decompressMin    = 512
 )
 
-// firstBuffer returns buf, emptied, or a new buffer if it is too small.
+// firstBuffer returns buf truncated to length 0, or a new buffer if buf is too small.
 func firstBuffer(buf, src []byte, sizeMax int) []byte {
 	if size := min(sizeMax, max(decompressMin, growth(len(src), sizeMax))); cap(buf) < size {
 		return make([]byte, 0, size)
@@ -89,8 +89,9 @@ func growth(size, sizeMax int) int {
 	return size * decompressGrowth
 }
 
-// decompressZstd decompresses a frame in one step if the frame has its size, as those of gateways do.
-// Other frames are read as a stream. The decoder for that allocates a window, so it does not go into the pool.
+// decompressZstd decompresses a frame in one step if it declares its content size, as frames written by
+// gateways do. Other frames are decoded as a stream. A streaming decoder allocates a window, so it is not
+// pooled.
 func decompressZstd(buf, src []byte, sizeMax int) ([]byte, error) {
 	var frame zstd.Header
 	if err := frame.Decode(src); err != nil {
@@ -116,8 +117,8 @@ func decompressZstd(buf, src []byte, sizeMax int) ([]byte, error) {
 	return d.DecodeAll(src, buf[:0:size])
 }
 
-// SectionSize returns the size of a batch's records section before compression. If that is only known
-// after decompressing, it is an estimate.
+// SectionSize returns the uncompressed size of a batch's records section. If the size cannot be determined
+// without decompressing, it returns an estimate.
 func SectionSize(b []byte) int {
 	if len(b) < HeaderLen {
 		return 0
@@ -141,8 +142,8 @@ func SectionSize(b []byte) int {
 	return growth(len(section), SizeMax)
 }
 
-// lz4Magic begins the only kind of frame that Kafka's clients write. The
-// library would also take the legacy kind, and skip frames of user data.
+// lz4Magic starts the only kind of frame that Kafka clients write. It is checked because the library would
+// also accept legacy frames and skip over user data frames.
 const lz4Magic = "\x04\x22\x4d\x18"
 
 func decompressLZ4(buf, src []byte, sizeMax int) ([]byte, error) {
@@ -159,11 +160,12 @@ func decompressLZ4(buf, src []byte, sizeMax int) ([]byte, error) {
 	return readBounded(r, firstBuffer(buf, src, sizeMax), sizeMax)
 }
 
-// readBounded reads r to its end, which must come within sizeMax bytes. out is the first buffer, and empty.
+// readBounded reads r until EOF, which must come within sizeMax bytes. out is the initial buffer and must be
+// empty.
 func readBounded(r io.Reader, out []byte, sizeMax int) ([]byte, error) {
 	for {
 		if len(out) == cap(out) {
-			// One byte more than allowed, to detect output that is too long.
+			// Allow one extra byte, to detect output that is too long.
 			out = slices.Grow(out, growth(cap(out), sizeMax)+1-len(out))
 		}
 		n, err := r.Read(out[len(out):cap(out)])
@@ -179,9 +181,9 @@ func readBounded(r io.Reader, out []byte, sizeMax int) ([]byte, error) {
 	}
 }
 
-// xerialMagic begins the frame that the Java client writes around Snappy
-// blocks: magic, two int32 versions, then blocks, each after its int32 length.
-// No plain block begins like it: its first element would copy from before the start.
+// xerialMagic starts the frame that the Java client writes around Snappy blocks. The frame consists of the
+// magic, two int32 versions, and the blocks, each prefixed with its int32 length. No unframed block can start
+// with these bytes, because its first element would copy from before the start of the output.
 const (
 	xerialMagic  = "\x82SNAPPY\x00"
 	xerialHeader = len(xerialMagic) + 8
@@ -212,8 +214,8 @@ func decompressSnappy(buf, src []byte, sizeMax int) ([]byte, error) {
 	return out, nil
 }
 
-// snappyRatioMax is higher than the compression ratio of any plain block: an element
-// of 3 bytes decompresses to 64 bytes at most.
+// snappyRatioMax exceeds the compression ratio of any unframed block, since a 3-byte element decompresses to
+// at most 64 bytes.
 const snappyRatioMax = 22
 
 func appendSnappyBlock(dst, block []byte, sizeMax int) ([]byte, error) {
@@ -222,7 +224,7 @@ func appendSnappyBlock(dst, block []byte, sizeMax int) ([]byte, error) {
 		return nil, err
 	}
 	if size/snappyRatioMax > len(block) {
-		return nil, errors.New("the size in its header is larger than its bytes can decompress to")
+		return nil, errors.New("the declared size is more than the block can decompress to")
 	}
 	if size > sizeMax-len(dst) {
 		return nil, tooLarge(sizeMax)

@@ -14,8 +14,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// forms are all compressed forms of a records section: those that Cistern writes, and
-// those of other Kafka clients.
+// forms lists all compressed forms of a records section, both those that Cistern writes and those that other
+// Kafka clients write.
 var forms = []struct {
 	name     string
 	codec    metadata.Codec
@@ -51,7 +51,7 @@ var forms = []struct {
 	}},
 }
 
-// compressWith returns a function that compresses as a Builder does.
+// compressWith returns a function that compresses the way a Builder does.
 func compressWith(codec metadata.Codec) func([]byte) []byte {
 	return func(b []byte) []byte {
 		out, _, err := compress(codec, 0, nil, b)
@@ -79,7 +79,7 @@ func TestDecompress(t *testing.T) {
 	}
 }
 
-// A buffer that is large enough is used again, with every codec. The limit holds in it too.
+// With every codec, a buffer that is large enough is reused, and the size limit still applies.
 func TestDecompressReusesItsBuffer(t *testing.T) {
 	buf, want := bytes.Repeat([]byte{0xff}, 1<<20), repetitive(5000)
 	for _, form := range forms {
@@ -93,7 +93,7 @@ func TestDecompressReusesItsBuffer(t *testing.T) {
 	}
 }
 
-// A small batch that decompresses to many megabytes is refused, and takes little memory.
+// A small batch that decompresses to many megabytes is rejected without using much memory.
 func TestDecompressionLimit(t *testing.T) {
 	const bomb, sizeMax = 12 << 20, 100_000
 	for _, form := range forms {
@@ -109,7 +109,7 @@ func TestDecompressionLimit(t *testing.T) {
 		})
 		// LZ4 blocks of 4 MiB and zstd windows of 8 MiB count as working memory.
 		if used > 10<<20 {
-			t.Errorf("%s: %d bytes were allocated before %d were refused, want at most 10 MiB", form.name, used, bomb)
+			t.Errorf("%s: %d bytes were allocated before %d were rejected, want at most 10 MiB", form.name, used, bomb)
 		}
 	}
 }
@@ -131,7 +131,7 @@ func TestMalformedCompression(t *testing.T) {
 	}
 }
 
-// Compressed data announces a size that it can't have. It is refused before anything is allocated.
+// Compressed data that declares an impossible size is rejected before anything is allocated.
 func TestImpossibleSizes(t *testing.T) {
 	tests := map[string]struct {
 		codec metadata.Codec

@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// seeds adds a valid batch of each compressed form, and some invalid ones.
+// seeds adds a valid batch in each compressed form, plus some invalid ones.
 func seeds(f *testing.F, add func([]byte)) {
 	for _, form := range forms {
 		section := build(f, metadata.CodecNone, NoProducer, readings(12))[HeaderLen:]
@@ -34,7 +34,7 @@ func FuzzVerify(f *testing.F) {
 			return
 		}
 		if h.Size() != len(b) || h.NextOffset() <= h.BaseOffset {
-			t.Errorf("Verify accepts %d bytes with the header %+v, want the same size and rising offsets", len(b), h)
+			t.Errorf("Verify accepts %d bytes with the header %+v, want the same size and increasing offsets", len(b), h)
 		}
 	})
 }
@@ -47,7 +47,7 @@ func FuzzNext(f *testing.F) {
 			encoded, after, err := Next(rest)
 			if err != nil {
 				if encoded != nil || len(after) != len(rest) {
-					t.Fatal("Next returned an error, and not all bytes as the rest")
+					t.Fatal("Next returned an error but did not return the whole input as the rest")
 				}
 				return
 			}
@@ -87,7 +87,7 @@ func FuzzRewrite(f *testing.F) {
 	})
 }
 
-// FuzzRecords puts a valid header before the input, since a fuzzer would not find one.
+// FuzzRecords prepends a valid header to the input, because the fuzzer would never find one.
 func FuzzRecords(f *testing.F) {
 	seeds(f, func(b []byte) {
 		if h, err := Verify(b); err == nil {
@@ -118,8 +118,8 @@ func FuzzRecords(f *testing.F) {
 	})
 }
 
-// FuzzRawReader compares RawReader with Records: both accept the same batches, and read the same records
-// from them, also after AppendRaw has put these into another batch.
+// FuzzRawReader checks that RawReader and Records accept the same batches and read the same records from
+// them, even after AppendRaw has moved the records to another batch.
 func FuzzRawReader(f *testing.F) {
 	seeds(f, func(b []byte) {
 		if h, err := Verify(b); err == nil {

@@ -12,38 +12,40 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// LevelMax is the level of gzip with the best compression. 1 is the fastest.
+// LevelMax is the gzip level with the best compression. Level 1 is the fastest.
 const LevelMax = gzip.BestCompression
 
-// gzipBytesMin is the least that is worth compressing. A single reading is less: gzip saves little of it, and
-// decompressing it would be two thirds of the CPU time that the drain spends on it.
+// gzipBytesMin is the smallest input that is worth compressing. A single sensor reading is below it, because
+// gzip would save little and decompressing would account for two thirds of the CPU time that the drain spends
+// on it.
 const gzipBytesMin = 384
 
-// gzipStepBytes is compressed without yielding to other goroutines.
+// gzipStepBytes is the amount of input that is compressed between yields to other goroutines.
 const gzipStepBytes = 32 << 10
 
 // Encoders and decoders are shared by all builders and readers, like those of the other codecs.
 var (
-	gzipEncoders [LevelMax + 1]sync.Pool // of *gzipEncoder, by level
+	gzipEncoders [LevelMax + 1]sync.Pool // pools of *gzipEncoder, indexed by level
 	gzipDecoders = sync.Pool{New: func() any { return new(gzipDecoder) }}
 )
 
-// SetCodec sets the codec of the batch. level is for gzip, from 1 to LevelMax; 0 is 1.
+// SetCodec sets the codec for the batch. level applies only to gzip and ranges from 1 to LevelMax; 0 is
+// treated as 1.
 func (b *Builder) SetCodec(codec metadata.Codec, level int) { b.codec, b.level = codec, level }
 
-// gzipEncoder appends to out.
+// gzipEncoder is a gzip.Writer that appends its output to out.
 type gzipEncoder struct {
 	w   *gzip.Writer
 	out []byte
 }
 
-// Write implements io.Writer for w.
+// Write implements io.Writer. It receives the output of w.
 func (e *gzipEncoder) Write(b []byte) (int, error) {
 	e.out = append(e.out, b...)
 	return len(b), nil
 }
 
-// appendGzip appends src to dst, compressed.
+// appendGzip appends the compressed form of src to dst.
 func appendGzip(dst, src []byte, level int) (_ []byte, err error) {
 	level = min(max(level, gzip.BestSpeed), LevelMax)
 	e, _ := gzipEncoders[level].Get().(*gzipEncoder)
@@ -70,13 +72,13 @@ func appendGzip(dst, src []byte, level int) (_ []byte, err error) {
 	return dst, err
 }
 
-// gzipDecoder reads from in.
+// gzipDecoder is a gzip.Reader that reads from in.
 type gzipDecoder struct {
 	r  gzip.Reader
 	in bytes.Reader
 }
 
-// decompressGzip is decompressTo for gzip.
+// decompressGzip implements decompress for gzip.
 func decompressGzip(buf, src []byte, sizeMax int) ([]byte, error) {
 	d := gzipDecoders.Get().(*gzipDecoder)
 	defer gzipDecoders.Put(d)
@@ -85,7 +87,7 @@ func decompressGzip(buf, src []byte, sizeMax int) ([]byte, error) {
 	if err := d.r.Reset(&d.in); err != nil {
 		return nil, err
 	}
-	if size := min(gzipSize(src), sizeMax) + 1; cap(buf) < size { // one byte more, to read the end without growing
+	if size := min(gzipSize(src), sizeMax) + 1; cap(buf) < size { // one extra byte, so that reading EOF does not grow the buffer
 		buf = make([]byte, 0, size)
 	}
 	return readBounded(&d.r, buf[:0], sizeMax)
@@ -94,8 +96,8 @@ func decompressGzip(buf, src []byte, sizeMax int) ([]byte, error) {
 // gzipRatioMax is the highest compression ratio of deflate.
 const gzipRatioMax = 1032
 
-// gzipSize returns the size of src before compression, as its last four bytes state it (RFC 1952), but at most
-// what src can hold. Only decompressing shows whether it is true.
+// gzipSize returns the uncompressed size that src declares in its last four bytes (RFC 1952), capped at the
+// most that src could expand to. Only decompressing can show whether it is accurate.
 func gzipSize(src []byte) int {
 	if len(src) < 4 {
 		return 0

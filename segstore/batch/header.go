@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Positions of the header's fields.
+// Byte positions of the header fields.
 const (
 	posBaseOffset      = 0
 	posLength          = 8
@@ -27,8 +27,8 @@ const (
 )
 
 const (
-	lengthEnd = posLength + 4         // Length counts the bytes from here
-	lengthMin = HeaderLen - lengthEnd // Length of a batch without records
+	lengthEnd = posLength + 4         // Length counts the bytes from this position on
+	lengthMin = HeaderLen - lengthEnd // Length of a batch with no records
 	magicV2   = 2
 )
 
@@ -38,7 +38,7 @@ const (
 	attrLogAppendTime = 1 << 3
 	attrTransactional = 1 << 4
 	attrControl       = 1 << 5
-	attrClockUnset    = -1 << 15 // Cistern's own, see Header.ClockUnset
+	attrClockUnset    = -1 << 15 // specific to Cistern; see Header.ClockUnset
 )
 
 var (
@@ -46,10 +46,10 @@ var (
 	castagnoli = crc32.MakeTable(crc32.Castagnoli)
 )
 
-// Header is the header of a batch, decoded.
+// Header is a decoded batch header.
 type Header struct {
 	BaseOffset      int64
-	Length          int32 // bytes after the length field; see Size
+	Length          int32 // number of bytes after the length field; see Size
 	LeaderEpoch     int32
 	Magic           int8
 	CRC             uint32
@@ -61,10 +61,10 @@ type Header struct {
 	Count int32
 }
 
-// Size returns the bytes of the whole batch, header included.
+// Size returns the size of the whole batch in bytes, including the header.
 func (h Header) Size() int { return lengthEnd + int(h.Length) }
 
-// Codec returns how the records section is compressed.
+// Codec returns the compression codec of the records section.
 func (h Header) Codec() metadata.Codec { return metadata.Codec(h.Attributes & attrCodecMask) }
 
 // LastOffset returns the offset of the last record.
@@ -73,25 +73,24 @@ func (h Header) LastOffset() int64 { return h.BaseOffset + int64(h.LastOffsetDel
 // NextOffset returns the offset that follows the batch.
 func (h Header) NextOffset() int64 { return h.LastOffset() + 1 }
 
-// LogAppendTime reports whether MaxTimestamp is the time of all records: the
-// moment a broker appended them, not the producer's timestamps.
+// LogAppendTime reports whether all records take their timestamp from MaxTimestamp, which is then the time at
+// which a broker appended them rather than a time set by the producer.
 func (h Header) LogAppendTime() bool { return h.Attributes&attrLogAppendTime != 0 }
 
 // Transactional reports whether the batch belongs to a transaction.
 func (h Header) Transactional() bool { return h.Attributes&attrTransactional != 0 }
 
-// Control reports whether the batch holds a transaction marker, no records.
+// Control reports whether the batch holds a transaction marker instead of records.
 func (h Header) Control() bool { return h.Attributes&attrControl != 0 }
 
-// ClockUnset reports whether the records were taken before their gateway's clock
-// was set. Each of them has a header HeaderClock. Kafka does not use the bit, and
-// Rewrite clears it before a batch leaves the site.
+// ClockUnset reports whether the records were received before their gateway's clock was set, in which case
+// each of them has a HeaderClock header. Kafka does not use this bit, and Rewrite clears it before a batch
+// leaves the site.
 func (h Header) ClockUnset() bool { return h.Attributes&attrClockUnset != 0 }
 
-// CheckProduced returns an error if the batch can't come from a producer. Kafka
-// brokers check the same: a producer's batch has records, numbered without gaps, and
-// is no control batch. Batches of a compacted topic may fail this check and still be
-// valid.
+// CheckProduced returns [ErrMalformed] if the batch cannot have come from a producer. It makes the same
+// checks as a Kafka broker: the batch must have records, their offsets must have no gaps, and it must not be
+// a control batch. Batches in a compacted topic may fail this check and still be valid.
 func (h Header) CheckProduced() error {
 	switch {
 	case h.Count < 1:
@@ -99,13 +98,16 @@ func (h Header) CheckProduced() error {
 	case h.Count-1 != h.LastOffsetDelta:
 		return fmt.Errorf("%w: %d records, but last offset delta %d", ErrMalformed, h.Count, h.LastOffsetDelta)
 	case h.Control():
-		return fmt.Errorf("%w: control batches come from brokers only", ErrMalformed)
+		return fmt.Errorf("%w: only brokers write control batches", ErrMalformed)
 	}
 	return nil
 }
 
-// ParseHeader decodes the header at the start of b. b may end anywhere after the
-// header. The CRC is not checked: see Verify.
+// ParseHeader decodes the header at the start of b, which may end anywhere after the header. It does not
+// check the CRC; see [Verify].
+//
+// It returns [ErrTruncated] if b is shorter than a header, [ErrMagic] if the format is not v2, [ErrTooLarge]
+// if the batch exceeds [SizeMax], and [ErrMalformed] if a field has an impossible value.
 func ParseHeader(b []byte) (Header, error) {
 	var h Header
 	err := h.parse(b)
@@ -114,7 +116,7 @@ func ParseHeader(b []byte) (Header, error) {
 
 func (h *Header) parse(b []byte) error {
 	if len(b) < HeaderLen {
-		return fmt.Errorf("%w: %d bytes, the header alone has %d", ErrTruncated, len(b), HeaderLen)
+		return fmt.Errorf("%w: %d bytes, but a header needs %d", ErrTruncated, len(b), HeaderLen)
 	}
 	h.BaseOffset = int64(be.Uint64(b[posBaseOffset:]))
 	h.Length = int32(be.Uint32(b[posLength:]))
@@ -132,8 +134,7 @@ func (h *Header) parse(b []byte) error {
 	return h.validate()
 }
 
-// validate refuses impossible values, so that callers can calculate with the fields
-// without overflow.
+// validate rejects impossible values, so that callers can do arithmetic on the fields without overflow.
 func (h *Header) validate() error {
 	switch {
 	case h.Magic != magicV2:
@@ -154,16 +155,18 @@ func (h *Header) validate() error {
 	return nil
 }
 
-// Verify checks that b is exactly one whole batch, and that its CRC matches. The CRC
-// does not cover base offset, length and leader epoch, so a store needs a checksum of
-// its own for each batch.
+// Verify checks that b is exactly one whole batch and that its CRC matches. The CRC does not cover the base
+// offset, the length or the leader epoch, so a store needs its own checksum for each batch.
+//
+// In addition to the errors of [ParseHeader], it returns [ErrTruncated] if b ends before the batch does,
+// [ErrMalformed] if there are trailing bytes, and [ErrChecksum] if the CRC does not match.
 func Verify(b []byte) (Header, error) {
 	var h Header
 	if err := h.parseWhole(b); err != nil {
 		return h, err
 	}
 	if sum := crc32.Checksum(b[posAttributes:], castagnoli); sum != h.CRC {
-		return h, fmt.Errorf("%w: offsets %d to %d: the CRC is %08x, and %08x in the header",
+		return h, fmt.Errorf("%w: offsets %d to %d: computed CRC %08x, but the header has %08x",
 			ErrChecksum, h.BaseOffset, h.LastOffset(), sum, h.CRC)
 	}
 	return h, nil
@@ -178,13 +181,14 @@ func (h *Header) parseWhole(b []byte) error {
 	case len(b) < size:
 		return fmt.Errorf("%w: %d bytes of %d", ErrTruncated, len(b), size)
 	case len(b) > size:
-		return fmt.Errorf("%w: %d bytes follow its end", ErrMalformed, len(b)-size)
+		return fmt.Errorf("%w: %d trailing bytes", ErrMalformed, len(b)-size)
 	}
 	return nil
 }
 
-// Cut splits off the first of the batches in b, and returns it with its header. ErrTruncated means
-// that b ends inside the batch, which is normal at the end of a Fetch answer.
+// Cut splits the first batch off b and returns it along with its header. It returns the same errors as
+// [ParseHeader]. [ErrTruncated] means that b ends in the middle of the batch, which is normal at the end of a
+// Fetch response.
 func Cut(b []byte) (h Header, encoded, rest []byte, err error) {
 	if err := h.parse(b); err != nil {
 		return Header{}, nil, b, err
@@ -196,14 +200,14 @@ func Cut(b []byte) (h Header, encoded, rest []byte, err error) {
 	return h, b[:size:size], b[size:], nil
 }
 
-// Next is Cut without the header.
+// Next is like [Cut] but does not return the header.
 func Next(b []byte) (encoded, rest []byte, err error) {
 	_, encoded, rest, err = Cut(b)
 	return encoded, rest, err
 }
 
-// EndOffset returns the offset behind the last of the batches in b. It is 0 if b is empty, or does not consist
-// of whole batches.
+// EndOffset returns the offset that follows the last batch in b. It returns 0 if b is empty or does not
+// consist of whole batches.
 func EndOffset(b []byte) int64 {
 	var h Header
 	for ; len(b) > 0; b = b[h.Size():] {
@@ -217,16 +221,15 @@ func EndOffset(b []byte) int64 {
 	return 0
 }
 
-// Stamp writes base offset and leader epoch into b, a whole batch, in place.
-// Neither is covered by the CRC.
+// Stamp sets the base offset and leader epoch of the batch b in place. Neither field is covered by the CRC.
 func Stamp(b []byte, baseOffset int64, leaderEpoch int32) {
 	_ = b[HeaderLen-1]
 	be.PutUint64(b[posBaseOffset:], uint64(baseOffset))
 	be.PutUint32(b[posLeaderEpoch:], uint32(leaderEpoch))
 }
 
-// AppendEmpty appends a batch without records for the offsets first to last. Kafka has such batches in compacted topics:
-// readers continue behind them.
+// AppendEmpty appends a batch that has no records and covers the offsets first through last. Kafka has such
+// batches in compacted topics, and readers skip past them.
 func AppendEmpty(dst []byte, first, last int64) []byte {
 	var b [HeaderLen]byte
 	Stamp(b[:], first, -1)
@@ -234,7 +237,7 @@ func AppendEmpty(dst []byte, first, last int64) []byte {
 	b[posMagic] = magicV2
 	be.PutUint32(b[posLastOffsetDelta:], uint32(min(last-first, math.MaxInt32)))
 	for _, pos := range []int{posBaseTimestamp, posMaxTimestamp} {
-		be.PutUint64(b[pos:], math.MaxUint64) // -1: none
+		be.PutUint64(b[pos:], math.MaxUint64) // -1 means no timestamp
 	}
 	putProducer(b[:], NoProducer)
 	be.PutUint32(b[posCRC:], crc32.Checksum(b[posAttributes:], castagnoli))

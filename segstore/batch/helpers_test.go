@@ -14,7 +14,7 @@ var codecs = []metadata.Codec{metadata.CodecNone, metadata.CodecGzip, metadata.C
 
 func newRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 0)) }
 
-// readings returns similar records, as sensors send them. They compress well.
+// readings returns similar records, like those that sensors send. They compress well.
 func readings(n int) []Record {
 	records := make([]Record, n)
 	for i := range records {
@@ -76,7 +76,7 @@ func randomBytes(rng *rand.Rand) []byte {
 	}
 }
 
-// build returns one encoded batch with all records.
+// build returns a single encoded batch that contains all the records.
 func build(t testing.TB, codec metadata.Codec, p Producer, records []Record) []byte {
 	t.Helper()
 	b := NewBuilder(codec)

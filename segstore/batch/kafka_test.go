@@ -1,7 +1,7 @@
 //go:build !race && !386
 
-// Not with the race detector, nor on 386: compiling franz-go again takes long, and the tests would
-// find nothing new.
+// These tests are skipped with the race detector and on 386, where recompiling franz-go is slow and they
+// would find nothing new.
 
 package batch
 
@@ -20,7 +20,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// franz-go decodes the batches of a Builder.
+// franz-go can decode the batches that a Builder produces.
 func TestKmsgDecodesBatches(t *testing.T) {
 	for seed := range uint64(100) {
 		rng := newRand(seed)
@@ -87,8 +87,8 @@ func fromKmsg(b *kmsg.RecordBatch, r *kmsg.Record) Record {
 	return out
 }
 
-// clientRecords returns records that kgo can send unchanged. It needs times that fit
-// nanoseconds, and sets missing ones.
+// clientRecords returns records that kgo can send unchanged. kgo needs timestamps that fit in nanoseconds,
+// and fills in missing ones.
 func clientRecords(seed uint64) []Record {
 	records := append(readings(200), randomRecords(newRand(seed))...)
 	for i := range records {
@@ -98,7 +98,7 @@ func clientRecords(seed uint64) []Record {
 	return records
 }
 
-// startKafka starts a Kafka cluster in this process, with one topic, and a client.
+// startKafka starts an in-process Kafka cluster with one topic, and a client for it.
 func startKafka(t *testing.T, topic string, opts ...kgo.Opt) (*kfake.Cluster, *kgo.Client, context.Context) {
 	t.Helper()
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, topic))
@@ -106,7 +106,7 @@ func startKafka(t *testing.T, topic string, opts ...kgo.Opt) (*kfake.Cluster, *k
 		t.Fatal(err)
 	}
 	t.Cleanup(cluster.Close)
-	// Long timeouts, since the records of a repeated request would be in the log twice.
+	// Use long timeouts, because a retried request would put its records in the log twice.
 	opts = append(opts, kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.RequestTimeoutOverhead(await.Limit), kgo.DialTimeout(await.Limit))
 	client, err := kgo.NewClient(opts...)
 	if err != nil {
@@ -116,7 +116,7 @@ func startKafka(t *testing.T, topic string, opts ...kgo.Opt) (*kfake.Cluster, *k
 	return cluster, client, await.Context(t)
 }
 
-// The batches of a Kafka client are decoded.
+// Batches produced by a Kafka client can be decoded.
 func TestDecodeBatchesOfKafkaClient(t *testing.T) {
 	compressions := map[metadata.Codec]kgo.CompressionCodec{
 		metadata.CodecNone:   kgo.NoCompression(),
@@ -152,7 +152,7 @@ func TestDecodeBatchesOfKafkaClient(t *testing.T) {
 	}
 }
 
-// decodeAll decodes several batches. Their producer gave each the base offset 0.
+// decodeAll decodes several batches, each of which has base offset 0 as set by its producer.
 func decodeAll(t *testing.T, batches []byte, codec metadata.Codec) (records []Record, compressed bool) {
 	t.Helper()
 	for len(batches) > 0 {
@@ -175,7 +175,7 @@ func decodeAll(t *testing.T, batches []byte, codec metadata.Codec) (records []Re
 	return records, compressed
 }
 
-// A Kafka cluster accepts rewritten batches, and returns their records to a consumer.
+// A Kafka cluster accepts rewritten batches and returns their records to a consumer.
 func TestKafkaAcceptsBatches(t *testing.T) {
 	_, client, ctx := startKafka(t, "drained", kgo.ConsumeTopics("drained"), kgo.FetchMaxWait(100*time.Millisecond))
 	var want []Record
@@ -220,7 +220,7 @@ func produce(t *testing.T, ctx context.Context, client *kgo.Client, topic string
 		t.Fatal(err)
 	}
 	if p := resp.Topics[0].Partitions[0]; p.ErrorCode != 0 {
-		t.Fatalf("the cluster refused the batch: error code %d", p.ErrorCode)
+		t.Fatalf("the cluster rejected the batch: error code %d", p.ErrorCode)
 	}
 }
 

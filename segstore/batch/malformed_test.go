@@ -27,12 +27,12 @@ func TestMalformedBatches(t *testing.T) {
 		want   error
 	}{
 		{"no bytes", func(b []byte) []byte { return nil }, ErrTruncated},
-		{"header cut short", func(b []byte) []byte { return b[:HeaderLen-1] }, ErrTruncated},
-		{"header alone", func(b []byte) []byte { return b[:HeaderLen] }, ErrTruncated},
+		{"truncated header", func(b []byte) []byte { return b[:HeaderLen-1] }, ErrTruncated},
+		{"header only", func(b []byte) []byte { return b[:HeaderLen] }, ErrTruncated},
 		{"last byte missing", func(b []byte) []byte { return b[:len(b)-1] }, ErrTruncated},
-		{"one byte more", func(b []byte) []byte { return append(b, 0) }, ErrMalformed},
-		{"all zero, as a preallocated page", func(b []byte) []byte { clear(b); return b }, ErrMagic},
-		{"all 0xff, as an erased flash page", func(b []byte) []byte { return bytes.Repeat([]byte{0xff}, len(b)) }, ErrMagic},
+		{"one extra byte", func(b []byte) []byte { return append(b, 0) }, ErrMalformed},
+		{"all zero, like a preallocated page", func(b []byte) []byte { clear(b); return b }, ErrMagic},
+		{"all 0xff, like an erased flash page", func(b []byte) []byte { return bytes.Repeat([]byte{0xff}, len(b)) }, ErrMagic},
 		{"message set v1", func(b []byte) []byte { b[posMagic] = 1; return b }, ErrMagic},
 		{"unknown magic", func(b []byte) []byte { b[posMagic] = 3; return b }, ErrMagic},
 		{"length zero", put32(posLength, 0), ErrMalformed},
@@ -47,7 +47,7 @@ func TestMalformedBatches(t *testing.T) {
 		{"base offset negative", put64(posBaseOffset, 1<<63), ErrMalformed},
 		{"offsets overflow", put64(posBaseOffset, 1<<63-1), ErrMalformed},
 		{"wrong CRC", put32(posCRC, 0), ErrChecksum},
-		{"changed field of the header", put64(posMaxTimestamp, 1), ErrChecksum},
+		{"changed header field", put64(posMaxTimestamp, 1), ErrChecksum},
 		{"flipped bit in the records", func(b []byte) []byte { b[len(b)-1] ^= 0x10; return b }, ErrChecksum},
 		{"changed codec", put16(posAttributes, uint16(metadata.CodecLZ4)), ErrChecksum},
 	}
@@ -57,7 +57,7 @@ func TestMalformedBatches(t *testing.T) {
 			if _, err := Verify(b); !errors.Is(err, test.want) {
 				t.Errorf("Verify: %v, want %v", err, test.want)
 			}
-			// The other functions return the same error, but do not check the CRC.
+			// The other functions return the same error, except that they do not check the CRC.
 			if test.want == ErrChecksum {
 				return
 			}
@@ -133,7 +133,7 @@ func TestCheckProduced(t *testing.T) {
 	}
 }
 
-// withHeader returns a batch with a valid header and CRC, whatever the records section has.
+// withHeader returns a batch with a valid header and CRC, regardless of what the records section contains.
 func withHeader(codec metadata.Codec, count, lastDelta int32, records []byte) []byte {
 	b := make([]byte, HeaderLen, HeaderLen+len(records))
 	b[posMagic] = magicV2
@@ -146,7 +146,7 @@ func withHeader(codec metadata.Codec, count, lastDelta int32, records []byte) []
 	return b
 }
 
-// varints encodes the fields of a record: numbers as varints, strings as they are.
+// varints encodes the fields of a record, with numbers as varints and strings verbatim.
 func varints(fields ...any) (b []byte) {
 	for _, f := range fields {
 		switch f := f.(type) {
@@ -161,7 +161,7 @@ func varints(fields ...any) (b []byte) {
 	return b
 }
 
-// Malformed records are refused, also if the CRC of their batch is correct.
+// Malformed records are rejected even if their batch's CRC is correct.
 func TestMalformedRecords(t *testing.T) {
 	// length, attributes, timestamp, offset, key, value, headers
 	first := varints(6, "\x00", 0, 0, -1, -1, 0)
@@ -187,15 +187,15 @@ func TestMalformedRecords(t *testing.T) {
 		{"offset above the last one", 1, varints(6, "\x00", 0, 63, -1, -1, 0)},
 		{"offset out of range", 1, varints(11, "\x00", 0, int64(1<<40), -1, -1, 0)},
 		{"timestamp of more than ten bytes", 1, varints(13, "\x00", tooLong, 0)},
-		{"key length below null", 1, varints(6, "\x00", 0, 0, -2, -1, 0)},
+		{"key length below -1", 1, varints(6, "\x00", 0, 0, -2, -1, 0)},
 		{"key longer than the record", 1, varints(6, "\x00", 0, 0, 3, -1, 0)},
 		{"value longer than the record", 1, varints(6, "\x00", 0, 0, -1, 60, 0)},
 		{"header count negative", 1, varints(6, "\x00", 0, 0, -1, -1, -1)},
 		{"header count without headers", 1, varints(6, "\x00", 0, 0, -1, -1, 1)},
 		{"a billion headers", 1, varints(10, "\x00", 0, 0, -1, -1, 1<<30)},
 		{"header key null", 1, varints(8, "\x00", 0, 0, -1, -1, 1, -1, -1)},
-		{"header key cut short", 1, varints(8, "\x00", 0, 0, -1, -1, 1, 9, -1)},
-		{"header value below null", 1, varints(8, "\x00", 0, 0, -1, -1, 1, 0, -2)},
+		{"header key truncated", 1, varints(8, "\x00", 0, 0, -1, -1, 1, 9, -1)},
+		{"header value below -1", 1, varints(8, "\x00", 0, 0, -1, -1, 1, 0, -2)},
 	}
 	if records, err := tryDecode(withHeader(0, 2, 1, slices.Concat(first, second)), SizeMax); err != nil || len(records) != 2 {
 		t.Fatalf("two valid records: got %d, %v", len(records), err)
@@ -222,7 +222,7 @@ func TestGapsBetweenOffsets(t *testing.T) {
 	}
 }
 
-// With log append time, all records have the largest timestamp of the header.
+// With log append time, every record gets the header's max timestamp.
 func TestLogAppendTime(t *testing.T) {
 	encoded := build(t, metadata.CodecNone, NoProducer, readings(3))
 	encoded[posAttributes+1] |= attrLogAppendTime

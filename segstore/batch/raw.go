@@ -9,20 +9,19 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Raw is a record whose key, value and headers are still encoded, so that it can be moved to another
-// batch as it is. It is valid until its reader's next Reset.
+// Raw is a record whose key, value and headers are still encoded, so that it can be moved to another batch
+// unchanged. It is valid until the next Reset of its reader.
 type Raw struct {
 	Offset    int64
-	Timestamp int64 // ms since 1970
+	Timestamp int64 // Unix time in milliseconds
 
 	payload   []byte // key, value, headers
-	countAt   int    // position of the number of headers in payload
+	countAt   int    // position of the header count in payload
 	headersAt int    // position of the first header in payload
 	headers   int32
 }
 
-// Header returns the value of the first header of that name. It shares memory
-// with the record.
+// Header returns the value of the first header with the given name. The value aliases the record's memory.
 func (r *Raw) Header(name string) (value []byte, ok bool) {
 	in := input{b: r.payload[r.headersAt:]}
 	for range r.headers {
@@ -34,14 +33,15 @@ func (r *Raw) Header(name string) (value []byte, ok bool) {
 	return nil, false
 }
 
-// Fields returns the key and the value; nil is null. They share memory with the record.
+// Fields returns the key and the value, with nil meaning null. Both alias the record's memory.
 func (r *Raw) Fields() (key, value []byte) {
 	in := input{b: r.payload}
 	key = in.nullable()
 	return key, in.nullable()
 }
 
-// WithValue returns the record with another value. It is encoded in buf, which WithValue returns for reuse.
+// WithValue returns a copy of the record with a different value. The copy is encoded in buf, which is also
+// returned for reuse.
 func (r Raw) WithValue(buf, value []byte) (Raw, []byte) {
 	key, _ := r.Fields()
 	buf = appendNullable(appendNullable(buf[:0], key), value)
@@ -51,18 +51,23 @@ func (r Raw) WithValue(buf, value []byte) (Raw, []byte) {
 	return r, r.payload
 }
 
-// RawReader reads the records of batches one by one. It checks each record to its end, so that all
-// returned records can be decoded. The zero value is ready for use. A RawReader keeps its buffer.
+// RawReader reads the records of a batch one at a time. It validates each record completely, so every record
+// that it returns can be decoded. The zero value is ready to use, and the buffer is reused from one batch to
+// the next.
 type RawReader struct {
 	header  Header
-	section []byte // a buffer for decompressed records
-	in      []byte // the part that is not read yet
-	left    int32  // records to come
-	last    int64  // offset delta of the last record, -1 before the first
+	section []byte // buffer for decompressed records
+	in      []byte // the unread part of the records section
+	left    int32  // number of records remaining
+	last    int64  // offset delta of the previous record, or -1 before the first
 }
 
-// Reset begins to read b, which must be exactly one whole batch. sizeMax bounds
-// the decompressed records section. The CRC is not checked: see Verify.
+// Reset starts reading b, which must be exactly one whole batch. sizeMax limits the size of the decompressed
+// records section. The CRC is not checked; see [Verify].
+//
+// In addition to the errors of [ParseHeader], Reset returns [ErrTruncated] if b is incomplete, [ErrTooLarge]
+// if the records exceed sizeMax, and [ErrMalformed] if there are trailing bytes or the records cannot be
+// decompressed.
 func (r *RawReader) Reset(b []byte, sizeMax int) error {
 	r.in, r.left, r.last = nil, 0, -1
 	if err := r.header.parseWhole(b); err != nil {
@@ -71,7 +76,7 @@ func (r *RawReader) Reset(b []byte, sizeMax int) error {
 	sizeMax = max(0, min(sizeMax, SizeMax))
 	if c := r.header.Codec(); c == metadata.CodecGzip || c == metadata.CodecZstd {
 		if size := SectionSize(b); size >= cap(r.section) && size <= sizeMax {
-			r.section = make([]byte, 0, size+size/4+1) // the next one may be a little larger
+			r.section = make([]byte, 0, size+size/4+1) // leave headroom, because the next batch may be a little larger
 		}
 	}
 	section, err := decompress(r.section, r.header.Codec(), b[HeaderLen:], sizeMax)
@@ -82,11 +87,12 @@ func (r *RawReader) Reset(b []byte, sizeMax int) error {
 	return nil
 }
 
-// Contains reports whether text occurs in the records that are not read yet: in a key, a value or a
-// header. It is many times faster than reading them.
+// Contains reports whether text occurs anywhere in the unread records, whether in a key, a value or a header.
+// It is many times faster than reading them.
 func (r *RawReader) Contains(text string) bool { return bytes.Contains(r.in, []byte(text)) }
 
-// Next reads the next record. After the last one it returns io.EOF, or an error if bytes follow.
+// Next reads the next record into raw. It returns [io.EOF] after the last record, and [ErrMalformed] if a
+// record is invalid or bytes follow the last one.
 func (r *RawReader) Next(raw *Raw) error {
 	if r.left == 0 {
 		if len(r.in) > 0 {
@@ -118,7 +124,7 @@ func (r *RawReader) Next(raw *Raw) error {
 	return nil
 }
 
-// parse checks key, value and headers, which must fill the rest of in.
+// parse validates the key, value and headers, which must take up exactly the rest of in.
 func (r *Raw) parse(in *input) {
 	r.payload = in.b
 	in.nullable()
@@ -126,7 +132,7 @@ func (r *Raw) parse(in *input) {
 	r.countAt = len(r.payload) - len(in.b)
 	r.headers = in.varint32()
 	if r.headers < 0 || int(r.headers) > len(in.b)/headerLenMin {
-		in.fail("it has fewer bytes than its number of headers needs")
+		in.fail("it is too short for its header count")
 		return
 	}
 	r.headersAt = len(r.payload) - len(in.b)
@@ -142,7 +148,7 @@ func (r *Raw) parse(in *input) {
 	}
 }
 
-// Forget frees the last batch, and the buffer if it is larger than keep.
+// Forget releases the current batch. It also releases the buffer if it is larger than keep bytes.
 func (r *RawReader) Forget(keep int) {
 	r.in, r.left = nil, 0
 	if cap(r.section) > keep {
@@ -150,11 +156,11 @@ func (r *RawReader) Forget(keep int) {
 	}
 }
 
-// BuilderBytesMax is the largest sizeMax of AppendRaw.
+// BuilderBytesMax is the upper limit on the batch size that AppendRaw allows.
 const BuilderBytesMax = 1 << pooledBitsMax
 
-// AppendRaw appends r, with the extra headers after its own; r.Offset is not used. If the
-// batch would be larger than sizeMax before compression, it returns false and appends nothing.
+// AppendRaw appends r with the extra headers added after its own, ignoring r.Offset. If the uncompressed
+// batch would exceed sizeMax, it appends nothing and returns false.
 func (b *Builder) AppendRaw(r *Raw, extra []RecordHeader, sizeMax int) bool {
 	headers := int64(r.headers) + int64(len(extra))
 	payload := len(r.payload) - (r.headersAt - r.countAt) + varintLen(headers)
@@ -186,7 +192,7 @@ func (b *Builder) AppendRaw(r *Raw, extra []RecordHeader, sizeMax int) bool {
 	return true
 }
 
-// Truncate keeps the first n records, and removes the others.
+// Truncate removes all but the first n records.
 func (b *Builder) Truncate(n int) {
 	if n >= int(b.count) {
 		return
@@ -195,7 +201,7 @@ func (b *Builder) Truncate(n int) {
 	for range n {
 		body, lengthLen := binary.Varint(b.records[at:])
 		at += lengthLen
-		timestampDelta, _ := binary.Varint(b.records[at+1:]) // behind the attributes
+		timestampDelta, _ := binary.Varint(b.records[at+1:]) // skip the attributes byte
 		latest = max(latest, b.base+timestampDelta)
 		at += int(body)
 	}

@@ -10,8 +10,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// move moves the records of b to a new batch, with the extra headers added to each. It returns nil if
-// b has no records, or if they do not fit.
+// move moves the records of b to a new batch, adding the extra headers to each. It returns nil if b has no
+// records or they do not fit.
 func move(b []byte, sizeMax int, extra ...RecordHeader) ([]byte, error) {
 	var r RawReader
 	if err := r.Reset(b, sizeMax); err != nil {
@@ -59,7 +59,7 @@ func TestMoveRecords(t *testing.T) {
 	}
 }
 
-// From 64 headers on, their number takes two bytes.
+// With 64 or more headers, the header count takes two bytes.
 func TestAddHeaderNumber64(t *testing.T) {
 	r := Record{Value: []byte("v"), Headers: make([]RecordHeader, 63)}
 	extra := RecordHeader{Key: "k"}
@@ -81,7 +81,7 @@ func TestTruncate(t *testing.T) {
 	b := NewBuilder(metadata.CodecZstd)
 	for i := 0; r.Next(&raw) == nil; i++ {
 		if i >= 100 {
-			raw.Timestamp += 1e9 // must not remain in the largest timestamp
+			raw.Timestamp += 1e9 // must not affect the max timestamp after truncation
 		}
 		if !b.AppendRaw(&raw, nil, 1<<20) {
 			t.Fatal("full")
@@ -147,7 +147,7 @@ func TestMoveAllocatesNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector drops pooled buffers at random")
 	}
-	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // it would empty the pools
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a garbage collection would empty the pools
 	encoded := build(t, metadata.CodecZstd, NoProducer, readings(1000))
 	var r RawReader
 	var raw Raw
@@ -188,7 +188,7 @@ func TestLevels(t *testing.T) {
 		mustEqual(t, decode(t, encoded), records)
 		size[level] = len(encoded)
 	}
-	// The sizes of the levels in between depend on the data.
+	// The sizes at the intermediate levels depend on the data.
 	if size[LevelMax] >= size[1] || size[1000] != size[LevelMax] || size[-5] != size[1] {
 		t.Errorf("bytes by level: %v; want fewer for LevelMax than for 1, and as many as for higher ones", size)
 	}

@@ -5,11 +5,11 @@ import (
 	"math/bits"
 )
 
-// overheadMax is the largest size of a record without its payload: length, attributes, and the two
-// deltas. With it, the limit of a record's size does not depend on its place in the batch.
+// overheadMax is the largest possible size of a record apart from its payload: the length, the attributes and
+// the two deltas. Using it makes a record's size limit independent of its position in the batch.
 const overheadMax = binary.MaxVarintLen32 + 1 + binary.MaxVarintLen64 + binary.MaxVarintLen32
 
-// payloadLen returns the size of a record's key, value and headers, as they are encoded.
+// payloadLen returns the encoded size of a record's key, value and headers.
 func payloadLen(r *Record) int {
 	n := nullableLen(r.Key) + nullableLen(r.Value) + varintLen(int64(len(r.Headers)))
 	for i := range r.Headers {
@@ -18,7 +18,7 @@ func payloadLen(r *Record) int {
 	return n
 }
 
-// appendPayload appends the payloadLen bytes of the payload.
+// appendPayload appends the encoded key, value and headers, which take payloadLen(r) bytes.
 func appendPayload(dst []byte, r *Record) []byte {
 	dst = appendNullable(dst, r.Key)
 	dst = appendNullable(dst, r.Value)
@@ -54,7 +54,7 @@ func nullableLen(b []byte) int {
 	return varintLen(int64(len(b))) + len(b)
 }
 
-// varintLen returns the size of v as a zigzag varint: seven bits in each byte.
+// varintLen returns the size of v as a zigzag varint, which holds seven bits per byte.
 func varintLen(v int64) int {
 	return (bits.Len64(uint64(v<<1^v>>63)|1) + 6) / 7
 }

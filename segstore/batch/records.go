@@ -9,20 +9,21 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// DecodedBytesMax limits the decompressed records of one batch. Batches made by gateways have at
-// most BuilderBytesMax.
+// DecodedBytesMax limits the decompressed size of one batch's records. Batches built by gateways never exceed
+// BuilderBytesMax.
 const DecodedBytesMax = 32 << 20
 
-// Records decodes the records of b, which must be exactly one whole batch, in
-// order. It ends at the first error. Without an error, it has yielded all records.
+// Records returns an iterator over the records of b, which must be exactly one whole batch. sizeMax limits
+// the size of the decompressed records section. The CRC is not checked; see [Verify]. Keys and values alias b
+// or the decompressed copy of its records, and remain valid as long as b is not modified.
 //
-// sizeMax bounds the decompressed records section. The CRC is not checked: see
-// Verify. Keys and values share memory with b, or with the decompressed copy of
-// its records; they stay valid as long as b is not changed.
+// Iteration stops at the first error, and yields all records if there is none. In addition to the errors of
+// [ParseHeader], it yields [ErrTruncated] if b is incomplete, [ErrTooLarge] if the records exceed sizeMax,
+// and [ErrMalformed] if they cannot be decompressed or decoded.
 func Records(b []byte, sizeMax int) iter.Seq2[Record, error] { return RecordsIn(nil, b, sizeMax) }
 
-// RecordAt returns the record of a batch that has an offset. ok is false if there is none, or the batch can't be decoded
-// within DecodedBytesMax.
+// RecordAt returns the record at the given offset in the batch b. ok is false if there is no such record or
+// the batch cannot be decoded within DecodedBytesMax.
 func RecordAt(b []byte, offset int64) (r Record, ok bool) {
 	for r, err := range Records(b, DecodedBytesMax) {
 		if err == nil && r.Offset == offset {
@@ -32,8 +33,8 @@ func RecordAt(b []byte, offset int64) (r Record, ok bool) {
 	return Record{}, false
 }
 
-// RecordsIn is like Records, but decompresses into *buf, which it replaces if it is too small. Keys and values stay valid
-// until buf is used again. buf may be nil.
+// RecordsIn is like [Records] but decompresses into *buf, replacing it if it is too small. Keys and values
+// remain valid until buf is reused. buf may be nil.
 func RecordsIn(buf *[]byte, b []byte, sizeMax int) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		d, err := newDecoder(buf, b, sizeMax)
@@ -59,10 +60,10 @@ func RecordsIn(buf *[]byte, b []byte, sizeMax int) iter.Seq2[Record, error] {
 
 type decoder struct {
 	header Header
-	in     []byte         // the part of the records section that is not read yet
-	last   int64          // offset delta of the last record, -1 before the first
-	before []RecordHeader // headers of the last record
-	spare  []RecordHeader // allocated for the next records
+	in     []byte         // the unread part of the records section
+	last   int64          // offset delta of the previous record, or -1 before the first
+	before []RecordHeader // headers of the previous record
+	spare  []RecordHeader // preallocated for the next records
 }
 
 func newDecoder(buf *[]byte, b []byte, sizeMax int) (*decoder, error) {
@@ -78,13 +79,13 @@ func newDecoder(buf *[]byte, b []byte, sizeMax int) (*decoder, error) {
 	if err != nil {
 		return nil, fmt.Errorf("base offset %d: %w", d.header.BaseOffset, err)
 	}
-	if d.header.Codec() != metadata.CodecNone && cap(d.in) > cap(*buf) { // without a codec, d.in is a part of b
+	if d.header.Codec() != metadata.CodecNone && cap(d.in) > cap(*buf) { // without a codec, d.in aliases b
 		*buf = d.in
 	}
 	return d, nil
 }
 
-// next decodes one record. Its fields must fill exactly the record's length.
+// next decodes one record. Its fields must take up exactly the record's length.
 func (d *decoder) next() (Record, error) {
 	in := input{b: d.in}
 	body := in.bytes(in.varint32())
@@ -93,14 +94,14 @@ func (d *decoder) next() (Record, error) {
 	}
 	d.in = in.b
 	in.b = body
-	in.bytes(1) // attributes: none are defined, Kafka ignores them
+	in.bytes(1) // attributes: none are defined, and Kafka ignores them
 	timestampDelta := in.varint64()
 	offsetDelta := int64(in.varint32())
 	r := Record{Key: in.nullable(), Value: in.nullable(), Headers: d.headers(&in)}
 	if in.failed == "" && len(in.b) > 0 {
 		in.fail("bytes follow its last field")
 	}
-	// Compaction leaves gaps between offsets, but they always increase.
+	// Compaction leaves gaps between offsets, but offsets always increase.
 	if in.failed == "" && (offsetDelta <= d.last || offsetDelta > int64(d.header.LastOffsetDelta)) {
 		in.fail("its offset is out of order")
 	}
@@ -117,19 +118,19 @@ func (d *decoder) next() (Record, error) {
 }
 
 const (
-	headerLenMin = 2  // bytes of an empty header: the lengths of key and value
-	sparesMax    = 64 // headers allocated ahead
+	headerLenMin = 2  // size of an empty header, which is just the key and value lengths
+	sparesMax    = 64 // maximum number of headers to preallocate
 )
 
-// headers decodes the headers of a record. It allocates headers for several records at
-// once. Keys share memory with those of the last record, which are mostly the same.
+// headers decodes a record's headers. It allocates headers for several records at a time, and reuses the key
+// strings of the previous record, which are usually the same.
 func (d *decoder) headers(in *input) []RecordHeader {
 	n := int(in.varint32())
 	if n == 0 || in.failed != "" {
 		return nil
 	}
 	if n < 0 || n > len(in.b)/headerLenMin {
-		in.fail("it has fewer bytes than its number of headers needs")
+		in.fail("it is too short for its header count")
 		return nil
 	}
 	if n > len(d.spare) {
@@ -150,10 +151,11 @@ func (d *decoder) headers(in *input) []RecordHeader {
 	return headers
 }
 
-// input reads fields. After the first invalid one, all others are zero.
+// input decodes fields from a byte slice. After the first invalid field, all further reads return zero
+// values.
 type input struct {
 	b      []byte
-	failed string // the error; empty: no error
+	failed string // the first error, or "" if there was none
 }
 
 func (in *input) err() error { return fmt.Errorf("%w: %s", ErrMalformed, in.failed) }
@@ -168,7 +170,7 @@ func (in *input) fail(reason string) {
 func (in *input) varint64() int64 {
 	v, n := binary.Varint(in.b)
 	if n <= 0 {
-		in.fail("it is cut short or a number is too long")
+		in.fail("it is truncated or a varint is too long")
 		return 0
 	}
 	in.b = in.b[n:]

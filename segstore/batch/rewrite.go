@@ -5,38 +5,38 @@ import (
 	"hash/crc32"
 )
 
-// Rewrite has new values for the header of a batch. The records section is neither
-// read nor changed.
+// Rewrite holds new values for a batch's header. Applying it neither reads nor modifies the records section.
 type Rewrite struct {
 	BaseOffset  int64
 	LeaderEpoch int32
 	Producer    Producer
 
-	// Corrected timestamps for a batch that was made before the clock was set. If both
-	// are nil, the batch keeps its own. Records have their times relative to
-	// BaseTimestamp, so all are corrected.
+	// Corrected timestamps for a batch that was built before the clock was set. If both are nil, the batch
+	// keeps its own. Record timestamps are relative to BaseTimestamp, so this corrects all of them.
 	BaseTimestamp *int64
 	MaxTimestamp  *int64
 
-	// KeepClockUnset keeps the bit of Header.ClockUnset: the batch stays on site.
+	// KeepClockUnset preserves the Header.ClockUnset bit. It is for batches that stay within the site.
 	KeepClockUnset bool
 }
 
-// AppendHeader appends the new header of b, which must be exactly one whole batch. To
-// send the batch without copying it, write this header, then b[HeaderLen:].
+// AppendHeader appends the rewritten header of b, which must be exactly one whole batch. To send the batch
+// without copying it, write this header followed by b[HeaderLen:]. The log append time bit is cleared,
+// because brokers reject it from clients.
 //
-// The CRC is corrected, not computed again. CRCs are linear: the change of the CRC is
-// the CRC of the header's change, shifted by the length of the records. So if b's CRC
-// did not match, the new one does not match either.
+// The CRC is adjusted rather than recomputed. CRCs are linear, so the change in the CRC is the CRC of the
+// change in the header, shifted by the length of the records. If b's CRC did not match before, the new one
+// does not match either.
 //
-// The bit for log append time is cleared, since brokers refuse it from clients.
+// In addition to the errors of [ParseHeader], AppendHeader returns [ErrTruncated] if b is incomplete, and
+// [ErrMalformed] if it has trailing bytes or is a control batch.
 func (r Rewrite) AppendHeader(dst, b []byte) ([]byte, error) {
 	var h Header
 	if err := h.parseWhole(b); err != nil {
 		return dst, fmt.Errorf("rewriting: %w", err)
 	}
 	if h.Control() {
-		return dst, fmt.Errorf("rewriting: %w: control batches come from brokers only", ErrMalformed)
+		return dst, fmt.Errorf("rewriting: %w: only brokers write control batches", ErrMalformed)
 	}
 	dst = append(dst, b[:HeaderLen]...)
 	header := dst[len(dst)-HeaderLen:]
@@ -53,7 +53,8 @@ func (r Rewrite) AppendHeader(dst, b []byte) ([]byte, error) {
 	return dst, nil
 }
 
-// Apply appends a rewritten copy of b, which must be exactly one whole batch.
+// Apply appends a rewritten copy of b, which must be exactly one whole batch. It returns the same errors as
+// [Rewrite.AppendHeader].
 func (r Rewrite) Apply(dst, b []byte) ([]byte, error) {
 	dst, err := r.AppendHeader(dst, b)
 	if err != nil {
@@ -76,8 +77,8 @@ func putProducer(header []byte, p Producer) {
 	be.PutUint32(header[posSequence:], uint32(p.Sequence))
 }
 
-// crcChange returns the change of the CRC (to XOR) if header a is replaced by b, with size
-// bytes after it. The inversions of crc32 cancel out.
+// crcChange returns the value to XOR into the CRC when header a is replaced by header b and size bytes follow
+// it. The bit inversions that crc32 applies cancel out.
 func crcChange(a, b []byte, size int) uint32 {
 	return shift(crc32.Checksum(a[posAttributes:], castagnoli)^crc32.Checksum(b[posAttributes:], castagnoli), size)
 }

@@ -25,8 +25,8 @@ func randomRewrite(rng *rand.Rand) Rewrite {
 	return r
 }
 
-// rewriteInFull changes the same fields as Rewrite, and computes the CRC over all bytes. For a valid
-// batch the results are equal.
+// rewriteInFull changes the same fields as Rewrite but recomputes the CRC over all bytes. For a valid batch
+// the results are identical.
 func rewriteInFull(r Rewrite, b []byte) []byte {
 	out := bytes.Clone(b)
 	Stamp(out, r.BaseOffset, r.LeaderEpoch)
@@ -73,7 +73,7 @@ func TestRewrite(t *testing.T) {
 	}
 }
 
-// A flipped bit is still detected after Rewrite, even in a field that it replaces.
+// A flipped bit is still detected after Rewrite, even if it is in a field that Rewrite replaces.
 func TestRewriteOfDamagedBatch(t *testing.T) {
 	encoded := build(t, metadata.CodecZstd, NoProducer, readings(20))
 	r := Rewrite{Producer: Producer{ID: 42, Epoch: 1, Sequence: 7}, LeaderEpoch: -1}
@@ -82,7 +82,7 @@ func TestRewriteOfDamagedBatch(t *testing.T) {
 		damaged[bit/8] ^= 1 << (bit % 8)
 		out, err := r.Apply(nil, damaged)
 		if err != nil {
-			continue // Rewrite refuses unknown codecs and control batches
+			continue // Rewrite rejects unknown codecs and control batches
 		}
 		if _, err := Verify(out); err == nil {
 			t.Fatalf("bit %d of byte %d is flipped, and Verify accepts the rewritten batch", bit%8, bit/8)
@@ -130,7 +130,7 @@ func TestShift(t *testing.T) {
 	zeros := make([]byte, 70_000)
 	for _, n := range []int{0, 1, 2, 255, 256, 257, 511, 65_535, 65_536, 69_999} {
 		c := rng.Uint32()
-		// crc32.Update inverts on both sides, shift on neither.
+		// crc32.Update inverts the bits before and after, whereas shift does not.
 		if got, want := shift(c, n), ^crc32.Update(^c, castagnoli, zeros[:n]); got != want {
 			t.Errorf("shift(%08x, %d) = %08x, want %08x", c, n, got, want)
 		}

@@ -11,7 +11,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Answered handles the answer to an attempt.
+// Answered handles the leader's response to an attempt.
 func (q *Queue) Answered(now time.Time, a *Attempt, offset int64, err error) *Effects {
 	q.clearEffects()
 	a.Item.attempts--
@@ -34,16 +34,16 @@ func (q *Queue) Answered(now time.Time, a *Attempt, offset int64, err error) *Ef
 	return q.step(now)
 }
 
-// handleTaken handles a batch that the leader has. The leader also has all batches before it, since it
-// takes them in order.
+// handleTaken handles a batch that the leader has accepted. Since the leader accepts batches in order, it
+// also has all earlier ones.
 func (q *Queue) handleTaken(a *Attempt, offset int64) {
 	it := a.Item
 	q.freeNumber = batch.Producer{}
 	i := slices.Index(q.window, it)
 	switch {
 	case i < 0:
-		// The batch has left the window to be parked, and is sent again later. A full leader then refuses it, although it
-		// has it. The next batch must not get its number.
+		// The batch has left the window to be parked and will be resent later. A leader with a full disk
+		// would then reject it despite having it, so the next batch must not reuse its sequence number.
 		q.inDoubt = true
 	case it.nextNumber() == q.numberer.next:
 		q.inDoubt = false
@@ -52,10 +52,10 @@ func (q *Queue) handleTaken(a *Attempt, offset int64) {
 		first := q.window[0]
 		q.window = pop(q.window)
 		if first.Acks == metadata.AcksAll && a.Acks != metadata.AcksAll {
-			invariant.Replicated.Violated("%s: a batch with acks=all is confirmed by the answer to one with acks=%d, at offset %d", q.partition, a.Acks, offset)
+			invariant.Replicated.Violated("%s: a batch with acks=all is acknowledged by the response to one with acks=%d, at offset %d", q.partition, a.Acks, offset)
 		}
 		switch {
-		case first.next > 0: // read back from flash
+		case first.next > 0: // read back from the parked log
 			q.counts.HandedOver++
 			q.pos, q.effects.Moved = first.next, true
 		case first == it:
@@ -66,7 +66,7 @@ func (q *Queue) handleTaken(a *Attempt, offset int64) {
 	}
 }
 
-// handleError handles the error of an attempt.
+// handleError handles a failed attempt.
 func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	it := a.Item
 	if !q.paused {
@@ -75,7 +75,7 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	q.inDoubt = q.inDoubt || !isNotTaken(err)
 	switch {
 	case isRefusal(err) && it.next == 0 && len(q.window) > 0 && q.window[0] == it:
-		// The batch is answered with the error. A parked batch is sent again instead.
+		// Fail the batch with the error. This does not apply to parked batches, which are resent instead.
 		q.window = pop(q.window)
 		q.answer(it, -1, err)
 		if q.freeNumber.ID == 0 {
@@ -83,12 +83,12 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 		}
 		return
 	case a.first && it.producer.Sequence != 0 && isGap(err):
-		// When this batch was sent, the leader had answered all earlier ones. So it has
-		// forgotten the producer id.
+		// The leader had responded to all earlier batches when this one was sent, so it must have forgotten
+		// the producer ID.
 		q.mustRenew = true
 	case (a.first || q.stale > 0 || !isGap(err)) && !now.Before(q.retryAt):
-		// A gap usually follows from the error of an earlier batch, which has set the backoff. But while a
-		// former leader has not answered, the gap may last.
+		// A gap usually results from an earlier batch's error, which has already set the backoff. But it can
+		// persist while a previous leader has yet to respond.
 		q.backOff(now)
 	}
 	if q.cause == nil || !isGap(err) {
@@ -96,40 +96,40 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	}
 }
 
-// isRefusal reports whether the leader has refused the batch for good.
+// isRefusal reports whether the leader has permanently rejected the batch.
 func isRefusal(err error) bool {
 	return errors.Is(err, replica.ErrTooLarge) || errors.Is(err, replica.ErrCorrupt) ||
 		errors.Is(err, replica.ErrFull) || errors.Is(err, replica.ErrUnknownPartition)
 }
 
-// isNotTaken reports whether the leader certainly does not have the batch. After other errors
-// the leader may have it: for example, it replicated the batch and resigned.
+// isNotTaken reports whether the leader definitely does not have the batch. After any other error it might,
+// for example if it replicated the batch and then resigned.
 func isNotTaken(err error) bool {
 	return isGap(err) || isRefusal(err) || errors.Is(err, replica.ErrNoLeader)
 }
 
-// isGap reports whether the leader lacks batches before this one.
+// isGap reports whether the leader is missing batches that precede this one.
 func isGap(err error) bool {
 	return errors.Is(err, replica.ErrOutOfOrderSequence) || errors.Is(err, replica.ErrUnknownProducer)
 }
 
-// backOff delays the next attempt, longer after each error.
+// backOff delays the next attempt, for longer after each consecutive error.
 func (q *Queue) backOff(now time.Time) { q.retryAt = now.Add(q.backoff.NextExact()) }
 
-// isBlocked reports whether sending has to wait for an event. Batches can't get new numbers while
-// an attempt or the store reads their bytes, or while the last Remap is being saved.
+// isBlocked reports whether sending has to wait for an event. Batches cannot be renumbered while an attempt
+// or the store is reading their bytes, or while the last Remap is being saved.
 func (q *Queue) isBlocked() bool {
 	return q.saving || (q.mustRenew || q.freeNumber.ID != 0) && (q.stale > 0 || len(q.parking) > 0)
 }
 
-// resume ends a pause when all attempts have ended and the backoff is over, so that batches are
-// sent again. They get new numbers only if the leader has refused the old ones.
+// resume unpauses the queue once all attempts have completed and the backoff has elapsed, so that batches are
+// resent. They are renumbered only if the leader rejected the old numbers.
 func (q *Queue) resume(now time.Time) {
 	if !q.paused || len(q.inFlight) > 0 || q.isBlocked() {
 		return
 	}
 	if q.pos < q.end && (q.mustRenew || now.Before(q.retryAt)) {
-		q.window = nil // free the memory for other partitions; the batches are read again later
+		q.window = nil // free the memory for other partitions; the batches will be reread later
 	}
 	if now.Before(q.retryAt) {
 		return
@@ -142,7 +142,7 @@ func (q *Queue) resume(now time.Time) {
 		q.counts.Renewed++
 		q.numberer.renew()
 		q.renumber()
-	case q.freeNumber.ID != 0 && !q.inDoubt && q.isDirect(): // the next batch gets the number of the refused one
+	case q.freeNumber.ID != 0 && !q.inDoubt && q.isDirect(): // the next batch reuses the rejected batch's number
 		q.numberer.next = q.freeNumber
 		q.renumber()
 	}
@@ -157,20 +157,20 @@ func (q *Queue) resume(now time.Time) {
 	}
 }
 
-// renumber gives new numbers to the numbered batches in memory.
+// renumber assigns new numbers to the in-memory batches that already have one.
 func (q *Queue) renumber() {
 	q.inDoubt = false
 	for _, list := range [][]*Item{q.window, q.fresh} {
 		for _, it := range list {
 			if it.numbered {
-				_ = q.numberer.assign(it) // can't fail, since the batch was numbered before
+				_ = q.numberer.assign(it) // cannot fail, since the batch has been numbered before
 			}
 		}
 	}
 }
 
-// renewParked gives all parked batches a new producer id. The id must be durable before the first
-// batch is sent with it, since after a restart the batches need the same id.
+// renewParked assigns a new producer ID to all parked batches. The ID must be durable before the first batch
+// is sent with it, because the batches must have the same ID after a restart.
 func (q *Queue) renewParked() {
 	q.counts.Renewed++
 	q.numberer.renew()
@@ -180,7 +180,7 @@ func (q *Queue) renewParked() {
 	q.saving, q.effects.Save = true, true
 }
 
-// Saved handles the end of the last Effects.Save, which may have failed.
+// Saved handles the completion, successful or not, of the last Effects.Save.
 func (q *Queue) Saved(now time.Time, err error) *Effects {
 	q.clearEffects()
 	q.saving = false

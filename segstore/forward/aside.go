@@ -9,11 +9,12 @@ import (
 	"cistern/segstore/replica"
 )
 
-// SkipReplicated moves the position in each parked log past the batches that this store's
-// replicas already have. Such batches were handed over, but the process ended before the
-// answer. It is for a gateway that leaves its site: the leaders of another site would not
-// recognise the batches, and would store them twice. Call it before New, and before the logs of
-// the site are renamed.
+// SkipReplicated advances the position in each parked log past the batches that this store's replicas already
+// have. These batches were handed over, but the process exited before the response arrived. It is meant for a
+// gateway that is leaving its site, because the leaders of another site would not recognize the batches as
+// duplicates. Call it before New, and before the site's logs are renamed.
+//
+// It returns any error from reading a replica or from [segstore.State.PutSync].
 func SkipReplicated(store *segstore.Store) error {
 	for _, log := range store.Logs() {
 		id := log.Partition()
@@ -37,7 +38,7 @@ func passReplicated(state *segstore.State, id metadata.PartitionID, log *segstor
 	pos, batches := from, []byte(nil)
 	for pos < log.EndOffset() {
 		if len(batches) == 0 {
-			batches, _ = log.Read(pos, batches, ReadBytesMax) // the queue reads the log again, and reports errors
+			batches, _ = log.Read(pos, batches, ReadBytesMax) // the queue rereads the log and reports any error
 		}
 		h, err := batch.ParseHeader(batches)
 		if remap.covers(h.BaseOffset) {

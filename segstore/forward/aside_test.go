@@ -8,8 +8,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A process has parked four batches, and handed over 0 to 4 of them to a replica in the same store. It has not stored
-// its position. SkipReplicated moves the position past the batches that the replica has.
+// A process parks four batches and hands over 0 to 4 of them to a replica in the same store, without storing
+// its position. SkipReplicated must advance the position past the batches that the replica has.
 func TestPassReplicated(t *testing.T) {
 	for replicated := range 5 {
 		store, err := segstore.Open(segstore.Config{Dir: t.TempDir(), MaxBytes: 1 << 20, SegmentBytes: 64 << 10})

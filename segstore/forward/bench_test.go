@@ -12,7 +12,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// localLeader is a Leader that appends all batches to the store of the same gateway.
+// localLeader is a Leader that appends all batches to the same gateway's store.
 type localLeader struct{ store *segstore.Store }
 
 func (l localLeader) Deliver(batches []*replica.Append) {
@@ -30,9 +30,9 @@ func (l localLeader) Deliver(batches []*replica.Append) {
 	l.store.Submit(g)
 }
 
-// publisher has up to 32 records without a confirmation.
+// publisher keeps up to 32 unacknowledged records in flight.
 type publisher struct {
-	window chan struct{} // a value for each of them
+	window chan struct{} // holds one value per unacknowledged record
 }
 
 func (p *publisher) Complete(uint64, int64, error) bool { <-p.window; return false }
@@ -88,7 +88,7 @@ func publishAll(b *testing.B, acc *ingest.Accumulator) {
 					return
 				}
 			}
-			for range cap(p.window) { // wait until all are confirmed
+			for range cap(p.window) { // wait until all are acknowledged
 				p.window <- struct{}{}
 			}
 		})

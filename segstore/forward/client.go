@@ -11,14 +11,16 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Deliver sends the batches of Kafka clients to their leaders. It does not block, and each batch is answered once.
+// Deliver sends batches from Kafka clients to their leaders. It does not block, and calls each batch's Done
+// exactly once.
 //
-// A batch with a producer id goes to the leader as it is. After an error its client sends it again, and the leader
-// recognises it. A batch without one is treated like those of devices: it gets this gateway's numbers, is sent until the
-// leader has it, and is parked if its leader does not answer.
+// A batch with a producer ID is passed to the leader unchanged. After an error, the client resends it and the
+// leader deduplicates it. A batch without a producer ID is treated like one from a device: it is numbered by
+// this gateway, resent until the leader has it, and parked if the leader does not respond.
 //
-// Each batch gets at least the acks of its stream. A batch that only the leader has may be lost in an election. That would
-// leave a gap in this gateway's numbers, and the batches of devices behind it could be stored twice.
+// Every batch uses at least its stream's acks setting. A batch that only the leader has can be lost in an
+// election. That would leave a gap in this gateway's sequence numbers, and the device batches that follow
+// could be stored twice.
 func (f *Forwarder) Deliver(batches []*replica.Append) {
 	numbered := make([]*replica.Append, 0, len(batches))
 	for _, a := range batches {
@@ -43,7 +45,7 @@ func (f *Forwarder) Deliver(batches []*replica.Append) {
 	f.outbox.flush()
 }
 
-// submitForClient queues a Kafka client's batch that has no producer id.
+// submitForClient queues a Kafka client's batch that has no producer ID.
 func (r *route) submitForClient(a *replica.Append, records int) {
 	answered := false // guarded by r.mu
 	answer := func(offset int64, err error) {
@@ -57,16 +59,17 @@ func (r *route) submitForClient(a *replica.Append, records int) {
 	r.submit(b, func(err error) { answer(-1, err) })
 }
 
-// releaseClients gives Kafka clients an error for their queued batches if the partition is stuck. The batches stay in the queue,
-// since they have their place in its sequence. But a client gets no later response on its connection before this one,
-// and its request holds memory that all clients share. r.mu is held.
+// releaseClients returns an error to Kafka clients for their queued batches if the partition is stuck. The
+// batches stay in the queue, since they occupy a place in its sequence. But until the client gets this
+// response, all later responses on its connection are held up, and its request holds memory that is shared by
+// all clients. r.mu must be held.
 func (r *route) releaseClients(now time.Time) {
 	lacksReplicas := errors.Is(r.q.cause, replica.ErrNotEnoughReplicas)
 	if !lacksReplicas && !errors.Is(r.q.cause, replica.ErrNoLeader) {
 		return
 	}
 	for _, it := range r.q.waiting() {
-		isStuck := lacksReplicas || now.Sub(it.since) >= RefuseAfter // an election takes less
+		isStuck := lacksReplicas || now.Sub(it.since) >= RefuseAfter // longer than an election takes
 		if it.release != nil && isStuck {
 			it.release(r.stuckError(lacksReplicas))
 			it.release = nil
@@ -74,7 +77,7 @@ func (r *route) releaseClients(now time.Time) {
 	}
 }
 
-// stuckError returns an error that does not claim that the batch was not stored.
+// stuckError returns an error that leaves open whether the batch was stored.
 func (r *route) stuckError(lacksReplicas bool) error {
 	if lacksReplicas {
 		return fmt.Errorf("%s: %w", r.id, replica.ErrNotEnoughReplicasAfterAppend)
@@ -82,15 +85,20 @@ func (r *route) stuckError(lacksReplicas bool) error {
 	return fmt.Errorf("%s: %w: it has no leader", r.id, replica.ErrUnreachable)
 }
 
-// lacksReplicas reports whether the leader rejects the queued batches for lack of replicas. The ISR may not show that.
+// lacksReplicas reports whether the leader is rejecting the queued batches because it has too few replicas.
+// The ISR may not reflect this.
 func (r *route) lacksReplicas() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return !r.q.Idle() && errors.Is(r.q.cause, replica.ErrNotEnoughReplicas)
 }
 
-// CheckAvailable returns an error if a batch would wait in memory until other gateways are back, since it can't be parked.
-// A Kafka client would send it again meanwhile, and each copy would be stored.
+// CheckAvailable returns an error if a batch could not be parked and would have to wait in memory until other
+// gateways return. A Kafka client would keep resending such a batch, and every copy would be stored.
+//
+// It returns [replica.ErrNoLeader] or [replica.ErrNotEnoughReplicas] in that case,
+// [replica.ErrUnknownPartition] if the partition does not exist, and [replica.ErrFull] or
+// [replica.ErrUnreachable] if it is not writable.
 func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) error {
 	p := f.cfg.Image().Partition(id)
 	if p == nil {
@@ -110,7 +118,7 @@ func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) 
 	return nil
 }
 
-// leaderError wraps an error of package ingest in one of package replica, unless it has one.
+// leaderError wraps an ingest error in the equivalent replica error, unless it already matches that.
 func leaderError(err error) error {
 	for _, m := range []struct{ from, to error }{
 		{ingest.ErrFull, replica.ErrFull},

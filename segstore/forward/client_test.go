@@ -14,7 +14,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// batch returns a batch of a Kafka client with record n.
+// batch returns a Kafka client's batch containing record n.
 func (g *testGateway) batch(n int64, producer batch.Producer) []byte {
 	b := batch.NewBuilder(metadata.CodecNone)
 	if _, err := b.Append(&batch.Record{Value: binary.BigEndian.AppendUint64(nil, uint64(n))}); err != nil {
@@ -27,16 +27,16 @@ func (g *testGateway) batch(n int64, producer batch.Producer) []byte {
 	return one
 }
 
-// deliver sends record n as a batch of a Kafka client.
+// deliver sends record n as a Kafka client's batch.
 func (g *testGateway) deliver(p metadata.PartitionID, n int64, producer batch.Producer) *replica.Append {
 	g.t.Helper()
 	done := make(chan *replica.Append, 1)
 	g.f.Deliver([]*replica.Append{{Partition: p, Batch: g.batch(n, producer), Acks: metadata.AcksAll, Done: func(a *replica.Append) { done <- a }}})
-	return await.Value(g.t, done, "an answer to a batch")
+	return await.Value(g.t, done, "a response to a batch")
 }
 
-// While the leader fails, batches without a producer id are parked. Those with one get the error, since their client sends
-// them again.
+// While the leader is failing, batches without a producer ID are parked. Those with one get the error, since
+// their client will resend them.
 func TestClientsOfFailedLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 1, "s")
@@ -60,8 +60,8 @@ func TestClientsOfFailedLeader(t *testing.T) {
 	})
 }
 
-// Batches that can't be parked are refused at once if they would wait for other gateways. Otherwise each retry of the
-// client would be stored.
+// Batches that cannot be parked are rejected immediately if they would have to wait for other gateways.
+// Otherwise every one of the client's retries would be stored.
 func TestClientsWithoutReplicas(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 2, "s")
@@ -88,8 +88,8 @@ func TestClientsWithoutReplicas(t *testing.T) {
 	})
 }
 
-// A partition gets stuck while a client's batch is queued. The client gets an error, so its connection is free for other
-// partitions, and the batch is stored once when the partition works again.
+// A partition gets stuck while a client's batch is queued. The client gets an error, which frees its
+// connection for other partitions, and the batch is stored exactly once when the partition recovers.
 func TestClientOfStuckPartition(t *testing.T) {
 	for cause, want := range map[error]error{replica.ErrNotEnoughReplicas: replica.ErrNotEnoughReplicasAfterAppend, replica.ErrNoLeader: replica.ErrUnreachable} {
 		synctest.Test(t, func(t *testing.T) {
@@ -109,14 +109,15 @@ func TestClientOfStuckPartition(t *testing.T) {
 	}
 }
 
-// send submits a batch with record n. The channel gets its answer.
+// send submits a batch containing record n and returns a channel that receives the response.
 func (g *testGateway) send(p metadata.PartitionID, n int64, acks metadata.Acks) <-chan *replica.Append {
 	done := make(chan *replica.Append, 1)
 	g.f.Deliver([]*replica.Append{{Partition: p, Batch: g.batch(n, batch.NoProducer), Acks: acks, Done: func(a *replica.Append) { done <- a }}})
 	return done
 }
 
-// The answer to a batch confirms the batches before it. So no attempt has weaker acks than an earlier batch, or than the stream.
+// The response to a batch also acknowledges the batches before it, so no attempt may use weaker acks than an
+// earlier batch or the stream does.
 func TestAcksAreNeverWeakened(t *testing.T) {
 	const none, leader, all = metadata.AcksNone, metadata.AcksLeader, metadata.AcksAll
 	for _, c := range []struct {
@@ -145,7 +146,8 @@ func TestAcksAreNeverWeakened(t *testing.T) {
 	}
 }
 
-// A client with acks=all writes to a stream with acks = 1, whose batches are parked. One gateway is not enough for it.
+// A client with acks=all writes to a stream with acks = 1 whose batches are being parked. One gateway's copy
+// is not enough to acknowledge its batch.
 func TestParkingDoesNotConfirmAcksAll(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 2, "s")
@@ -154,10 +156,10 @@ func TestParkingDoesNotConfirmAcksAll(t *testing.T) {
 		stream.Config.Acks, stream.Partitions[0].Leader, stream.Partitions[0].ISR = metadata.AcksLeader, 1, []metadata.NodeID{1, 2}
 		g.setLeaderError(replica.ErrUnreachable)
 		strong, weak := g.send(p, 1, metadata.AcksAll), g.send(p, 2, metadata.AcksLeader)
-		if a := await.Value(t, weak, "the answer for acks=1"); a.Err != nil {
+		if a := await.Value(t, weak, "the response for acks=1"); a.Err != nil {
 			t.Errorf("acks=1: %v", a.Err)
 		}
-		if a := await.Value(t, strong, "the answer for acks=all"); !errors.Is(a.Err, replica.ErrNotEnoughReplicas) {
+		if a := await.Value(t, strong, "the response for acks=all"); !errors.Is(a.Err, replica.ErrNotEnoughReplicas) {
 			t.Errorf("acks=all: %v, want ErrNotEnoughReplicas", a.Err)
 		}
 	})

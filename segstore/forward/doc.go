@@ -1,65 +1,63 @@
-// Package forward sends the batches of this gateway's devices to the leaders of their
-// partitions, once and in order. While a leader does not answer, it stores the batches on
-// this gateway's flash.
+// Package forward delivers the batches produced by this gateway's devices to their partition leaders, exactly
+// once and in order per partition. While a leader is unresponsive, it parks the batches on the local disk
+// (hinted handoff).
 //
 //	ingest ─▶ Submit ─▶ fresh ─▶ window ─▶ leader       from memory
 //	                      │        │         ▲
-//	                 no answer for ParkAfter │
+//	               no response for ParkAfter │
 //	                      ▼        ▼         │
-//	                   parked log (flash) ───┘          read back
+//	                   parked log (disk) ────┘          read back
 //
-// Each partition has a [Queue], a state machine without I/O. The simulator (cross/sim)
-// runs the same code. [Forwarder] connects the queues with the leaders, the store and the
-// clock.
+// Each partition has a [Queue], a state machine that does no I/O, so the simulator (cross/sim) can run the
+// same code. [Forwarder] connects the queues to the leaders, the store and the clock.
 //
-// At most InFlightMax batches of a partition are in flight. The others wait in memory.
-// After an error, one batch at a time is sent, after a backoff or when the site's metadata
-// has changed.
+// At most InFlightMax batches per partition are in flight, and the rest wait in memory. After an error,
+// batches are sent one at a time, starting after a backoff or as soon as the site's metadata changes.
 //
 // # Parking
 //
-// If a stream promises one replica only (min_insync 1, or acks 0 or 1), a batch without an
-// answer for ParkAfter is appended to the parked log on this gateway's flash, and
-// confirmed. New batches are parked too, until the leader answers. Then the parked batches
-// are handed over: sent to the leader in order. New ones wait in memory meanwhile.
-// If several gateways have parked batches, one that was down goes first: see inherited.go.
+// If a stream only guarantees one replica (min_insync 1, or acks 0 or 1), a batch that gets no response
+// within ParkAfter is appended to the parked log on the local disk and acknowledged. New batches are parked
+// too until the leader responds. The parked batches are then handed over, that is, sent to the leader in
+// order, while new ones wait in memory. If several gateways have parked batches, one that was down goes
+// first; see inherited.go.
 //
-// If a stream promises more replicas, parking would confirm nothing. Its batches wait in
-// memory. Above ingest's limits devices are refused. When the process ends, the devices
-// have no confirmation, and publish again.
+// If a stream guarantees more replicas, a parked batch could not be acknowledged, so its batches wait in
+// memory instead. Once the limits in package ingest are reached, further messages are rejected. If the
+// process exits, the devices have not received an acknowledgment and will publish again.
 //
-// Batches that can't be parked, because flash is full or latched, are refused after
-// RefuseAfter. The leader may still have them.
+// Batches that cannot be parked because the disk is full or has failed are rejected after RefuseAfter. The
+// leader may have them nonetheless.
 //
-// # Once
+// # Exactly-once delivery
 //
-// Each batch has a producer id and a sequence number, and keeps them when it is sent again,
-// from memory or from flash. A leader takes each sequence number once, and in order. So a
-// batch can be sent again when it is not known whether the leader has it.
+// As with Kafka's idempotent producer (KIP-98), each batch carries a producer ID and a sequence number, and
+// keeps them when it is resent from memory or from disk. A leader accepts each sequence number only once, and
+// only in order. It is therefore safe to resend a batch without knowing whether the leader has it.
 //
-// The numbers have to change if a leader refuses a batch for good, or does not know the
-// producer. That is safe only if no attempt is in flight, and if the leader certainly has
-// none of the batches. This is certain if the leader refused a batch after it had answered
-// all earlier ones. Parked batches have their old numbers on flash. The new ones ([Remap]) are
-// made durable before they are used, since the next process may have to send them again.
+// Batches have to be renumbered if a leader permanently rejects one or does not know the producer. This is
+// safe only if no attempt is in flight and the leader definitely has none of the batches, which is the case
+// if it rejected a batch after responding to all earlier ones. Parked batches keep their old numbers on disk.
+// The new numbers (a [Remap]) are made durable before they are used, because the next process may have to
+// resend the batches.
 //
-// The position in the parked log becomes durable with a later commit. So after a restart
-// some batches are handed over twice, and the leader recognises them.
+// The position in the parked log only becomes durable with a later commit. After a restart, some batches are
+// therefore handed over twice, and the leader deduplicates them.
 //
 // # Withdrawn records
 //
-// A device that gets no confirmation repeats its message, perhaps at another gateway. So before each attempt, the sender
-// of a record may withdraw it: see ingest.Withdrawer. The other records of its batch are sent. Parked records are
-// confirmed, and never withdrawn.
+// A device that gets no acknowledgment resends its message, possibly to another gateway. Before each attempt,
+// the sender of a record may therefore withdraw it (see [ingest.Withdrawer]), and only the rest of the batch
+// is sent. Parked records have already been acknowledged and are never withdrawn.
 //
-// # Limits
+// # Limitations
 //
-// docs/guarantees.md has the cases in which records are stored twice or out of order: parked-order,
-// device-resends and leader-forgot-producer. The last one includes a request that reaches a
-// leader after this gateway has given the batch new numbers.
+// docs/guarantees.md lists the cases in which records are stored twice or out of order: parked-order,
+// device-resends and leader-forgot-producer. The last includes a request that reaches a leader after this
+// gateway has renumbered the batch.
 //
-//   - A parked batch that a leader refuses for good (its stream was deleted, its flash is
-//     full) is kept and sent again. Confirmed records are never dropped.
-//   - At most ReadersMax partitions hand over at a time. Each has ReadBytesMax or one batch
-//     in memory.
+//   - A parked batch that a leader permanently rejects (because its stream was deleted or the leader's disk
+//     is full) is kept and resent. Acknowledged records are never dropped.
+//   - At most ReadersMax partitions hand over at a time. Each holds up to ReadBytesMax, or one batch, in
+//     memory.
 package forward

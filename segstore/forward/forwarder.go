@@ -20,48 +20,50 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Leader sends finished batches to the leaders of their partitions. replica.Manager
-// implements it.
+// Leader sends finished batches to their partition leaders. It is implemented by [replica.Manager].
 type Leader interface {
-	// Deliver does not block. Each Append is answered once. Batches of one partition
-	// arrive in order.
+	// Deliver must not block. It calls each Append's Done exactly once, and delivers the batches of a
+	// partition in order.
 	Deliver(batches []*replica.Append)
 }
 
-// Config of a Forwarder.
+// Config configures a Forwarder.
 type Config struct {
 	Store  *segstore.Store // where batches are parked
 	Leader Leader
-	// Image returns the site's metadata that the Leader uses.
+	// Image returns the site metadata that Leader is using.
 	Image func() *metadata.Image
-	// Changed returns a channel that gets a value after Image has changed, and a
-	// function that closes the subscription.
+	// Changed returns a channel that receives a value whenever Image changes, and a function that cancels the
+	// subscription.
 	Changed func() (<-chan struct{}, func())
-	// MinInsync returns how many replicas need a record before it is confirmed with
-	// acks=all. If this is 1, parked records are confirmed.
+	// MinInsync returns how many replicas must have a record before it is acknowledged with acks=all. If it
+	// is 1, parked records are acknowledged.
 	MinInsync func(metadata.PartitionID) int
-	// ParkAfter is how long a batch waits in memory for its answer before it is parked. While a leader fails, devices
-	// wait that long for a confirmation. 0 stands for ParkAfterDefault. See also Forwarder.SetRoundTrip.
+	// ParkAfter is how long a batch waits in memory for a response before it is parked, and thus how long
+	// devices wait for an acknowledgment when a leader fails. 0 means ParkAfterDefault. See also
+	// Forwarder.SetRoundTrip.
 	ParkAfter time.Duration
-	// InheritedElsewhere returns Forwarder.Inherited of the other gateways that are alive. It may be nil.
+	// InheritedElsewhere returns the result of Forwarder.Inherited on each of the other live gateways. It may
+	// be nil.
 	InheritedElsewhere func() []Inherited
-	// IsFull reports whether full disks keep a partition from taking records: that of its leader, or those of too many followers.
-	// Its records are then rejected at once, since they would wait in memory for as long as the outage lasts. It may be nil.
+	// IsFull reports whether a partition cannot accept records because the disk of its leader, or of too many
+	// followers, is full. Its records are then rejected immediately, since they would otherwise wait in
+	// memory for the rest of the outage. It may be nil.
 	IsFull func(metadata.PartitionID) bool
-	// IsAlone is set on a site of one. Its leader is this process, so an answer is never lost, and no other leader follows.
-	// Batches then get no numbers and no queue, and are never parked. MinInsync is not used.
+	// IsAlone is set on a standalone gateway. The leader is then this process, so responses are never lost
+	// and the leader never changes. Batches are not numbered, queued or parked, and MinInsync is unused.
 	IsAlone bool
 	Logger  *slog.Logger
 }
 
-// Forwarder implements ingest.Journal: a [Queue] for
-// each partition, joined with the leader, the store and the clock.
+// Forwarder implements [ingest.Journal] by connecting one [Queue] per partition to the leader, the store and
+// the clock.
 //
-// Goroutines: Run has one for changes of the site's metadata, and one for parked logs,
-// since reading flash may take long. Everything else runs on the goroutine of its event: of
-// ingest, the leader, a lane or a timer.
+// Run uses one goroutine for changes to the site's metadata and another for parked logs, since disk reads can
+// be slow. Everything else runs on the goroutine that delivers the event, which belongs to ingest, the
+// leader, a lane or a timer.
 //
-// Locks: Forwarder.mu or route.mu first, then those of outbox, readers and jobs.
+// The lock order is Forwarder.mu or route.mu first, then the locks of sendQueue, readers and jobs.
 type Forwarder struct {
 	cfg     Config
 	log     *slog.Logger
@@ -79,7 +81,7 @@ type Forwarder struct {
 
 var _ ingest.Journal = (*Forwarder)(nil)
 
-// New returns a Forwarder with the batches that earlier processes have parked. Run sends them.
+// New returns a Forwarder loaded with the batches parked by earlier processes. Call Run to send them.
 func New(cfg Config) *Forwarder {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	f := &Forwarder{cfg: cfg, log: cfg.Logger, routes: map[metadata.PartitionID]*route{}}
@@ -89,18 +91,18 @@ func New(cfg Config) *Forwarder {
 	return f
 }
 
-// SetRoundTrip sets the longest round trip to another gateway. Batches then wait for a distant leader that works. Otherwise
-// each of them would be parked.
+// SetRoundTrip sets the longest round-trip time to another gateway. Batches wait longer accordingly, so that
+// a distant but healthy leader does not cause every batch to be parked.
 func (f *Forwarder) SetRoundTrip(d time.Duration) { f.roundTrip.Store(int64(d)) }
 
-// parkAfter returns how long a batch waits for its answer before it is parked.
+// parkAfter returns how long a batch waits for a response before it is parked.
 func (f *Forwarder) parkAfter() time.Duration {
 	distant := min(parkRoundTrips*time.Duration(f.roundTrip.Load()), parkAfterMax)
 	return max(cmp.Or(f.cfg.ParkAfter, ParkAfterDefault), distant)
 }
 
-// Run sends batches until ctx ends. Then it answers the remaining ones with
-// ingest.ErrUnavailable. Parked batches stay for the next process.
+// Run sends batches until ctx is canceled, then fails the remaining ones with [ingest.ErrUnavailable]. Parked
+// batches are left for the next process. It always returns nil.
 func (f *Forwarder) Run(ctx context.Context) error {
 	changed, unwatch := f.cfg.Changed()
 	defer unwatch()
@@ -121,7 +123,7 @@ func (f *Forwarder) Run(ctx context.Context) error {
 	return nil
 }
 
-// stop closes all routes, which answers the remaining batches with an error.
+// stop closes all routes, which fails the remaining batches.
 func (f *Forwarder) stop() {
 	f.stopped.Store(true)
 	for _, r := range f.all() {
@@ -179,7 +181,8 @@ func (f *Forwarder) LeaderID(p metadata.PartitionID) int32 {
 	return int32(metadata.NoNode)
 }
 
-// CheckWritable implements ingest.Journal.
+// CheckWritable implements [ingest.Journal]. It returns [ingest.ErrFull], [ingest.ErrUnavailable] or
+// [ingest.ErrUnknownPartition].
 func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 	if f.stopped.Load() {
 		return ingest.ErrUnavailable
@@ -205,7 +208,7 @@ func (f *Forwarder) Submit(batches []*ingest.Batch) {
 	f.outbox.flush()
 }
 
-// submitOnce sends batches to the leader. Its first answer is final.
+// submitOnce sends batches to the leader without retries: its first response is final.
 func (f *Forwarder) submitOnce(batches []*ingest.Batch) {
 	appends := make([]*replica.Append, len(batches))
 	for i, b := range batches {
@@ -214,7 +217,7 @@ func (f *Forwarder) submitOnce(batches []*ingest.Batch) {
 	f.cfg.Leader.Deliver(appends)
 }
 
-// finish answers a batch of ingest.
+// finish completes an ingest batch with the given result.
 func finish(b *ingest.Batch, offset int64, err error) {
 	b.BaseOffset, b.Err = offset, nil
 	if err != nil {
@@ -223,22 +226,22 @@ func finish(b *ingest.Batch, offset int64, err error) {
 	b.Done(b)
 }
 
-// ConfirmsParked reports whether records of p with these acks may be confirmed when they are on flash on this
-// gateway only.
+// ConfirmsParked reports whether records for p with the given acks may be acknowledged when they are only on
+// this gateway's disk.
 func (f *Forwarder) ConfirmsParked(p metadata.PartitionID, acks metadata.Acks) bool {
 	_, known := f.Stream(p.Stream)
 	return known && (acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
 }
 
-// newProducerID returns a random id of 62 bits, with the bit above them set. The ids that the
-// controller assigns are never that high.
+// newProducerID returns an ID with 62 random bits and bit 62 set. IDs assigned by the controller are never
+// that high.
 func newProducerID() int64 {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // never fails
 	return int64(binary.BigEndian.Uint64(b[:])>>2 | 1<<62)
 }
 
-// ingestError wraps an error of a leader or the store in one of package ingest.
+// ingestError wraps an error from a leader or the store in the equivalent ingest error.
 func ingestError(err error) error {
 	for _, m := range []struct{ from, to error }{
 		{replica.ErrFull, ingest.ErrFull},

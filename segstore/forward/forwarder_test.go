@@ -14,16 +14,16 @@ import (
 
 var p0 = metadata.PartitionID{Stream: "s"}
 
-// While the leader answers, nothing is parked.
+// Nothing is parked while the leader is responding.
 func TestWorkingLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 2, "s")
 		c := &answers{}
 		g.publish(p0, 1, 500, c)
-		g.await("answers", c.reached(500))
+		g.await("responses", c.reached(500))
 		g.wantRecords(p0, 500)
 		if _, failed := c.count(); failed != 0 || !slices.IsSorted(c.seqs) {
-			t.Errorf("%d records failed, want 0; answers in order: %t", failed, slices.IsSorted(c.seqs))
+			t.Errorf("%d records failed, want 0; responses in order: %t", failed, slices.IsSorted(c.seqs))
 		}
 		if logs := g.store.Logs(); len(logs) != 0 {
 			t.Errorf("the store has %d parked logs, want 0", len(logs))
@@ -31,8 +31,8 @@ func TestWorkingLeader(t *testing.T) {
 	})
 }
 
-// With min_insync 1, records are parked and confirmed while the leader does not take them. Later they are handed
-// over, once and in order.
+// With min_insync 1, records are parked and acknowledged while the leader is not accepting them. They are
+// later handed over exactly once and in order.
 func TestParking(t *testing.T) {
 	for _, err := range []error{replica.ErrNoLeader, replica.ErrNotEnoughReplicas, errNoAnswer} {
 		t.Run(err.Error(), func(t *testing.T) {
@@ -41,7 +41,8 @@ func TestParking(t *testing.T) {
 	}
 }
 
-// A batch waits longer for a distant leader. A round trip that is measured later counts for partitions in use, too.
+// A batch waits longer for a distant leader. A round-trip time measured later also applies to partitions
+// already in use.
 func TestParkAfterRoundTrips(t *testing.T) {
 	const ms = time.Millisecond
 	for roundTrip, want := range map[time.Duration]time.Duration{0: 250 * ms, 50 * ms: 250 * ms, 400 * ms: 1200 * ms, time.Minute: 2000 * ms} {
@@ -49,7 +50,7 @@ func TestParkAfterRoundTrips(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				g, c := newGateway(t, 1, "s"), &answers{}
 				g.publish(p0, 1, 1, c)
-				g.await("the first answer", c.reached(1))
+				g.await("the first response", c.reached(1))
 				g.f.SetRoundTrip(roundTrip)
 				g.setLeaderError(errNoAnswer)
 				g.publish(p0, 2, 2, c)
@@ -70,12 +71,12 @@ func parkWhileLeaderFails(t *testing.T, err error) {
 	g := newGateway(t, 1, "s")
 	c := &answers{}
 	g.publish(p0, 1, 20, c)
-	g.await("answers", c.reached(20))
+	g.await("responses", c.reached(20))
 	g.setLeaderError(err)
 	g.publish(p0, 21, 40, c)
-	g.await("answers while the leader fails", c.reached(40))
+	g.await("responses while the leader fails", c.reached(40))
 	g.publish(p0, 41, 60, c)
-	g.await("answers while parking", c.reached(60))
+	g.await("responses while parking", c.reached(60))
 	if st := g.f.Status(); len(st.Partitions) != 1 || st.Partitions[0].Parked != 40 || st.Counts.Confirmed != 40 {
 		t.Errorf("40 records are parked; got status %+v", st)
 	}
@@ -90,8 +91,8 @@ func parkWhileLeaderFails(t *testing.T, err error) {
 	}
 }
 
-// With min_insync 2, records wait in memory until the leader answers, and are not parked. Another partition of the same
-// lane is not delayed.
+// With min_insync 2, records are not parked but wait in memory until the leader responds. Another partition
+// in the same lane is not delayed.
 func TestWaitInMemoryForLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 2, "s")
@@ -101,32 +102,32 @@ func TestWaitInMemoryForLeader(t *testing.T) {
 		g.mu.Unlock()
 		c, d := &answers{}, &answers{}
 		g.publish(p0, 1, 50, c)
-		g.await("50 waiting records in the status", func() bool {
+		g.await("50 held records in the status", func() bool {
 			st := g.f.Status()
 			return len(st.Partitions) == 1 && st.Partitions[0].Held == 50
 		})
 		if all, _ := c.count(); all != 0 || len(g.store.Logs()) != 0 {
-			t.Fatalf("%d records confirmed without the leader, %d parked logs; want 0", all, len(g.store.Logs()))
+			t.Fatalf("%d records acknowledged without the leader, %d parked logs; want 0", all, len(g.store.Logs()))
 		}
 		g.publish(other, 1, 100, d)
-		g.await("answers for the other partition", d.reached(100))
+		g.await("responses for the other partition", d.reached(100))
 
 		g.mu.Lock()
 		delete(g.partitionErrs, p0)
 		g.mu.Unlock()
-		g.elect() // the old requests still have no answer
-		g.await("answers", c.reached(50))
+		g.elect() // the old requests are still outstanding
+		g.await("responses", c.reached(50))
 		g.wantRecords(p0, 50)
 		if _, failed := c.count(); failed != 0 || !slices.IsSorted(c.seqs) {
-			t.Errorf("failed records: %v, want none; answers in order: %t", c.failed, slices.IsSorted(c.seqs))
+			t.Errorf("failed records: %v, want none; responses in order: %t", c.failed, slices.IsSorted(c.seqs))
 		}
 		g.failPending()
 		g.wantRecords(p0, 50)
 	})
 }
 
-// After a restart, the batches that the earlier process has parked are handed over. The leader may have forgotten
-// their producer.
+// After a restart, the batches parked by the previous process are handed over, whether or not the leader has
+// forgotten their producer.
 func TestRestartWithParkedBatches(t *testing.T) {
 	for _, forget := range []bool{false, true} {
 		t.Run(fmt.Sprintf("forgotten=%t", forget), func(t *testing.T) {
@@ -140,12 +141,12 @@ func restartWithParkedBatches(t *testing.T, forget bool) {
 	c := &answers{}
 	g.publish(p0, 1, 30, c)
 	g.wantRecords(p0, 30)
-	g.await("answers", c.reached(30))
+	g.await("responses", c.reached(30))
 	g.setLeaderError(replica.ErrNoLeader)
 	for n := int64(31); n <= 90; n++ { // in many batches
 		g.publish(p0, n, n, c)
 		if n%5 == 0 {
-			g.await("answers", c.reached(int(n)))
+			g.await("responses", c.reached(int(n)))
 		}
 	}
 	g.close()
@@ -160,7 +161,7 @@ func restartWithParkedBatches(t *testing.T, forget bool) {
 		t.Errorf("60 records are parked; got status %+v after the restart", st)
 	}
 	g.publish(p0, 91, 100, c)
-	g.await("answers", c.reached(100))
+	g.await("responses", c.reached(100))
 	g.setLeaderError(nil)
 	g.wantRecords(p0, 100)
 	if renewed := g.awaitHandedOver().Renewed; (renewed > 0) != forget {
@@ -176,22 +177,23 @@ func restartWithParkedBatches(t *testing.T, forget bool) {
 	g.wantRecords(p0, 110)
 }
 
-// Records that can't be parked are refused after a while. When the leader answers again, new ones are taken.
+// Records that cannot be parked are eventually rejected. Once the leader responds again, new ones are
+// accepted.
 func TestParkingImpossible(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 1, "s")
 		p := metadata.PartitionID{Stream: "s", Partition: 1}
 		parked := metadata.DefaultStreamConfig(ParkedPrefix + "s")
-		parked.Lane = "alarm" // another lane than the stream's, so creating the parked log fails
+		parked.Lane = "alarm" // differs from the stream's lane, so creating the parked log fails
 		if err := g.store.PutStream(parked); err != nil {
 			t.Fatal(err)
 		}
 		g.setLeaderError(replica.ErrNoLeader)
 		c := &answers{}
 		g.publish(p, 1, 10, c)
-		g.await("refusals", c.reached(10))
+		g.await("rejections", c.reached(10))
 		if _, failed := c.count(); failed != 10 {
-			t.Errorf("%d records were refused, want 10", failed)
+			t.Errorf("%d records were rejected, want 10", failed)
 		}
 		if err := g.append(p, 0, nil); !errors.Is(err, ingest.ErrUnavailable) {
 			t.Errorf("Append after that: %v, want ErrUnavailable", err)
@@ -199,14 +201,14 @@ func TestParkingImpossible(t *testing.T) {
 		g.setLeaderError(nil)
 		d := &answers{}
 		g.await("a successful Append", func() bool { return g.append(p, 11, d) == nil })
-		g.await("an answer", d.reached(1))
+		g.await("a response", d.reached(1))
 		if _, failed := d.count(); failed > 0 {
-			t.Errorf("after the leader works again: failed records %v, want none", d.failed)
+			t.Errorf("after the leader recovered: failed records %v, want none", d.failed)
 		}
 	})
 }
 
-// When the gateway stops, all waiting records are answered, also without an answer of the leader.
+// When the gateway stops, all pending records are completed, even if the leader has not responded.
 func TestStopWithoutAnswers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 2, "s")
@@ -215,9 +217,9 @@ func TestStopWithoutAnswers(t *testing.T) {
 		g.publish(p0, 1, 10, c)
 		g.close()
 		if all, failed := c.count(); all != 10 || failed != 10 {
-			t.Errorf("%d answers with %d errors, want 10 with 10", all, failed)
+			t.Errorf("%d responses with %d errors, want 10 with 10", all, failed)
 		}
-		g.failPending() // late answers have no effect
+		g.failPending() // late responses have no effect
 	})
 }
 
@@ -236,7 +238,7 @@ func TestReadersLimit(t *testing.T) {
 		t.Fatalf("%d reads, %d active; want %d", len(f.jobs.list), d.active, ReadersMax)
 	}
 	d.release()
-	d.request(routes[0]) // the second read of this partition waits behind the first reads of the others
+	d.request(routes[0]) // this partition's second read queues behind the others' first reads
 	if len(f.jobs.list) != ReadersMax+1 || d.waiting[0] != routes[ReadersMax+1] || d.waiting[len(d.waiting)-1] != routes[0] {
 		t.Error("wrong order: want the next waiting partition to read, and the first one at the end of the queue")
 	}

@@ -18,7 +18,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// inBubble runs a test with simulated time, so that no batch is parked because the computer is slow.
+// inBubble runs a test in simulated time, so that a slow host cannot cause batches to be parked.
 func inBubble(t *testing.T, test func(t *testing.T)) {
 	t.Parallel()
 	synctest.Test(t, test)
@@ -26,16 +26,16 @@ func inBubble(t *testing.T, test func(t *testing.T)) {
 
 // testGateway is a gateway with a real store, Accumulator and Forwarder. All partitions have a fake leader.
 type testGateway struct {
-	elsewhere Inherited // of another gateway; mu guards it
+	elsewhere Inherited // another gateway's inherited records; guarded by mu
 
 	t   *testing.T
 	dir string
 
 	mu            sync.Mutex
 	leaders       map[metadata.PartitionID]*fakeLeader
-	leaderErr     error                          // answer of the leaders, nil if they work
-	partitionErrs map[metadata.PartitionID]error // answer of the leaders of single partitions, instead of leaderErr
-	pending       []*replica.Append              // requests without an answer
+	leaderErr     error                          // error returned by the leaders; nil if they are healthy
+	partitionErrs map[metadata.PartitionID]error // per-partition overrides of leaderErr
+	pending       []*replica.Append              // requests awaiting a response
 	image         *metadata.Image
 	changed       chan struct{}
 	minInsync     int
@@ -46,15 +46,15 @@ type testGateway struct {
 	stop  func()
 }
 
-// errNoAnswer, as leaderErr or in partitionErrs, makes the leaders not answer.
-var errNoAnswer = errors.New("no answer")
+// errNoAnswer, when used as leaderErr or in partitionErrs, makes the leaders unresponsive.
+var errNoAnswer = errors.New("no response")
 
 func newGateway(t *testing.T, minInsync int, streams ...string) *testGateway {
 	g := &testGateway{t: t, dir: t.TempDir(), leaders: map[metadata.PartitionID]*fakeLeader{}, partitionErrs: map[metadata.PartitionID]error{},
 		changed: make(chan struct{}, 1), minInsync: minInsync, image: metadata.NewImage()}
 	for _, name := range streams {
 		c := metadata.DefaultStreamConfig(name)
-		c.Partitions, c.CommitWindow, c.Codec = 2, 0, metadata.CodecNone // encoders are pooled, and can't be used in another bubble
+		c.Partitions, c.CommitWindow, c.Codec = 2, 0, metadata.CodecNone // encoders are pooled and can't be shared across bubbles
 		g.image.Streams[name] = &metadata.StreamState{Config: c, Partitions: make([]metadata.PartitionState, 2)}
 	}
 	g.open()
@@ -129,7 +129,7 @@ func (g *testGateway) leader(p metadata.PartitionID) *fakeLeader {
 	return l
 }
 
-// setLeaderError sets the answer of all leaders. With nil they work.
+// setLeaderError sets the error returned by all leaders. nil makes them healthy.
 func (g *testGateway) setLeaderError(err error) {
 	g.mu.Lock()
 	g.leaderErr = err
@@ -152,7 +152,7 @@ func (g *testGateway) elect() {
 	g.changed <- struct{}{}
 }
 
-// failPending answers the requests without an answer with ErrUnreachable.
+// failPending fails the outstanding requests with ErrUnreachable.
 func (g *testGateway) failPending() {
 	g.mu.Lock()
 	pending := g.pending
@@ -171,7 +171,7 @@ func (g *testGateway) recordsOf(p metadata.PartitionID) []int64 {
 	return slices.Clone(g.leader(p).log)
 }
 
-// publish appends the records with the numbers first to last to a partition.
+// publish appends the records numbered first to last to a partition.
 func (g *testGateway) publish(p metadata.PartitionID, first, last int64, c ingest.Completion) {
 	g.t.Helper()
 	for n := first; n <= last; n++ {
@@ -194,14 +194,15 @@ func (g *testGateway) await(name string, ok func() bool) {
 	}
 }
 
-// awaitHandedOver waits until all parked batches are handed over, and returns the counts.
+// awaitHandedOver waits until all parked batches have been handed over, and returns the counters.
 func (g *testGateway) awaitHandedOver() Counts {
 	g.t.Helper()
 	g.await("the end of parking", func() bool { return len(g.f.Status().Partitions) == 0 })
 	return g.f.Status().Counts
 }
 
-// wantRecords waits until the leader of p has the records 1 to last. It must have each once, in order.
+// wantRecords waits until the leader of p has records 1 to last, and checks that it has each exactly once and
+// in order.
 func (g *testGateway) wantRecords(p metadata.PartitionID, last int64) {
 	g.t.Helper()
 	g.await(fmt.Sprintf("%d records at the leader of %s", last, p), func() bool { return int64(len(g.recordsOf(p))) >= last })
@@ -212,7 +213,7 @@ func (g *testGateway) wantRecords(p metadata.PartitionID, last int64) {
 	}
 }
 
-// answers is a Completion that records all answers.
+// answers is a Completion that records all responses.
 type answers struct {
 	mu     sync.Mutex
 	seqs   []uint64
@@ -240,7 +241,7 @@ func (a *answers) count() (all, failed int) {
 	return len(a.seqs), len(a.failed)
 }
 
-// reached returns a condition for await: there are at least n answers.
+// reached returns a condition for await that holds once there are at least n responses.
 func (a *answers) reached(n int) func() bool {
 	return func() bool { all, _ := a.count(); return all >= n }
 }

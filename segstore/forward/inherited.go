@@ -9,20 +9,21 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A device moves to another gateway when its own goes down. So the records that a gateway parked before it went down are older
-// than those that the device has parked elsewhere since. They are handed over first, which takes no clock. Timestamps decide only
-// between two gateways that both have such records.
+// A device moves to another gateway when its own goes down. The records that a gateway parked before going
+// down are therefore older than any that the device has parked elsewhere since, and they are handed over
+// first. This rule does not depend on clocks. Timestamps are only used to decide between two gateways that
+// both have such records.
 
-// Inherited describes the records that a gateway parked before its last start, and has not handed over yet.
+// Inherited describes the records that a gateway parked before its last restart and has not handed over yet.
 type Inherited struct {
 	Records int64
-	LastAt  int64 // timestamp of the newest one, in Unix ms by that gateway's clock
+	LastAt  int64 // timestamp of the newest record, in Unix ms on that gateway's clock
 }
 
 // errOlderFirst pauses the handover of a parked log.
-var errOlderFirst = errors.New("another gateway hands over its older parked records first")
+var errOlderFirst = errors.New("another gateway is handing over its older parked records first")
 
-// inheritedPatience is how long parked records wait for another gateway that makes no progress.
+// inheritedPatience is how long parked records wait for another gateway that is making no progress.
 const inheritedPatience = time.Minute
 
 // lastTimestamp returns the timestamp of a log's last batch, or 0 if it can't be read.
@@ -35,7 +36,8 @@ func lastTimestamp(log *segstore.Log) int64 {
 	return h.MaxTimestamp
 }
 
-// Inherited returns this gateway's inherited records. The others get it as Config.InheritedElsewhere.
+// Inherited returns this gateway's inherited records. Other gateways see the result through
+// Config.InheritedElsewhere.
 func (f *Forwarder) Inherited() (sum Inherited) {
 	for _, r := range f.all() {
 		r.mu.Lock()
@@ -48,7 +50,7 @@ func (f *Forwarder) Inherited() (sum Inherited) {
 	return sum
 }
 
-// handoverProgress notices when other gateways stop handing over their inherited records.
+// handoverProgress detects when other gateways stop handing over their inherited records.
 type handoverProgress struct {
 	mu      sync.Mutex
 	records int64
@@ -65,7 +67,7 @@ func (p *handoverProgress) isMoving(records int64) bool {
 	return time.Since(p.since) < inheritedPatience
 }
 
-// mustYield reports whether a parked record has to wait for older ones at another gateway.
+// mustYield reports whether a parked record has to wait for older ones on another gateway.
 func (f *Forwarder) mustYield(isInherited bool) bool {
 	if f.cfg.InheritedElsewhere == nil {
 		return false

@@ -15,8 +15,9 @@ func (g *testGateway) setElsewhere(x Inherited) {
 	g.elsewhere = x
 }
 
-// Another gateway returns with records that it parked before it went down. Those parked here wait for them, unless they
-// are from before a restart as well, and older. They do not wait for a gateway that makes no progress.
+// Another gateway comes back with records that it parked before going down. Locally parked records wait for
+// them, unless they also predate a restart and are older. They do not wait for a gateway that makes no
+// progress.
 func TestOlderParkedRecordsGoFirst(t *testing.T) {
 	for name, test := range map[string]struct {
 		restarts bool
@@ -32,7 +33,7 @@ func TestOlderParkedRecordsGoFirst(t *testing.T) {
 				g, c := newGateway(t, 1, "s"), &answers{}
 				g.setLeaderError(replica.ErrNoLeader)
 				g.publish(p0, 1, 10, c)
-				g.await("answers", c.reached(10))
+				g.await("responses", c.reached(10))
 				want := int64(0)
 				if test.restarts {
 					g.close()

@@ -14,39 +14,40 @@ type Item struct {
 	Data    []byte // one whole batch
 	Records int32
 	Acks    metadata.Acks
-	Owner   any // the caller's; the queue does not use it
+	Owner   any // for the caller's use; ignored by the queue
 
-	// Withdraw is like ingest.Batch.Withdraw, or nil. An item without remaining records is answered without an error.
+	// Withdraw, if not nil, is like ingest.Batch.Withdraw. An item with no records left completes without an
+	// error.
 	Withdraw func(isStalled bool) (rest []byte, records int32, isChanged bool)
 
-	// Set when the item is in Effects.Answer.
-	Offset int64 // at the leader, -1 if not known
+	// The result, set when the item appears in Effects.Completed.
+	Offset int64 // offset on the leader; -1 if unknown
 	Err    error
 
 	since    time.Time
 	producer batch.Producer
 	numbered bool  // producer is set
-	sent     bool  // since the last error
-	attempts int   // number of attempts without an answer
-	next     int64 // for a batch from the parked log: the offset after it; else 0
+	sent     bool  // sent since the last error
+	attempts int   // number of attempts awaiting a response
+	next     int64 // offset after the batch if it is from the parked log; otherwise 0
 
-	release func(error) // answers a Kafka client ahead of the result, see releaseClients; nil for other senders
+	release func(error) // responds to a Kafka client early (see releaseClients); nil for other senders
 
-	needsReplicas bool // it is being parked, which does not confirm it
+	needsReplicas bool // being parked, but parking is not enough to acknowledge it
 }
 
-// InFlight reports whether an attempt has no answer, and may still read Data.
+// InFlight reports whether an attempt is still awaiting a response and may therefore read Data.
 func (it *Item) InFlight() bool { return it.attempts > 0 }
 
 // Attempt is one request that sends an item to its leader.
 type Attempt struct {
 	replica.Append
 	Item  *Item
-	first bool // when it was sent, all earlier batches had been answered, and no other attempt was in flight
+	first bool // when it was sent, all earlier batches had completed and no other attempt was in flight
 }
 
-// setProducer writes p into the batch's header. batch.Rewrite corrects the CRC, so that damaged
-// bytes are still detected.
+// setProducer writes p into the batch's header. batch.Rewrite adjusts the existing CRC, so damaged bytes are
+// still detected.
 func (it *Item) setProducer(p batch.Producer) error {
 	var buf [batch.HeaderLen]byte
 	r := batch.Rewrite{LeaderEpoch: -1, Producer: p, KeepClockUnset: true}
@@ -59,15 +60,15 @@ func (it *Item) setProducer(p batch.Producer) error {
 	return nil
 }
 
-// nextNumber returns the producer id and sequence number of the batch that follows.
+// nextNumber returns the producer ID and sequence number of the following batch.
 func (it *Item) nextNumber() batch.Producer {
 	p := it.producer
 	p.Sequence += it.Records
 	return p
 }
 
-// numberer gives producer ids and sequence numbers to batches. After SequenceMax it takes a new
-// producer id.
+// numberer assigns producer IDs and sequence numbers to batches. It switches to a new producer ID on reaching
+// SequenceMax.
 type numberer struct {
 	next  batch.Producer
 	newID func() int64
@@ -92,11 +93,11 @@ func (n *numberer) assign(it *Item) error {
 	return nil
 }
 
-// Remap replaces the producer id of parked batches, after their leader has forgotten the id that
-// they have on flash. The sequence number of a record is its offset minus From.
+// Remap overrides the producer ID of parked batches after their leader has forgotten the ID stored with them
+// on disk. A record's new sequence number is its offset minus From.
 type Remap struct {
-	From, To int64 // offsets in the parked log, without To
-	Producer int64 // the new id
+	From, To int64 // offsets in the parked log; To is exclusive
+	Producer int64 // the new ID
 }
 
 func (r Remap) covers(offset int64) bool { return offset >= r.From && offset < r.To }

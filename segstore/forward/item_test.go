@@ -7,8 +7,9 @@ import (
 	"cistern/segstore/batch"
 )
 
-// When a batch gets its producer id, it keeps the bit for an unset clock, and the clock's number as producer epoch. With
-// a Remap the number is 0, since parked batches of several processes share the producer id.
+// When a batch is assigned a producer ID, it keeps its unset-clock bit, and keeps the clock's number as its
+// producer epoch. With a Remap the number is 0, because batches parked by several processes share the
+// producer ID.
 func TestNumberedBatchKeepsClock(t *testing.T) {
 	b := batch.NewBuilder(metadata.CodecZstd)
 	if _, err := b.Append(&batch.Record{Value: []byte("v")}); err != nil {
@@ -28,7 +29,7 @@ func TestNumberedBatchKeepsClock(t *testing.T) {
 	}
 	id := int64(6)
 	n := numberer{newID: func() int64 { id++; return id }}
-	for range 2 { // the second time with another producer id
+	for range 2 { // the second time with a different producer ID
 		n.renew()
 		if err := n.assign(it); err != nil {
 			t.Fatal(err)

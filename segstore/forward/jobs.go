@@ -8,14 +8,15 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// readers limits how many partitions read their parked logs at the same time. The others wait in a queue.
+// readers limits how many partitions read their parked logs concurrently. The others wait in a queue.
 type readers struct {
 	mu      sync.Mutex
-	active  int // ReadersMax at most
+	active  int // at most ReadersMax
 	waiting []*route
 }
 
-// request queues a read of r's parked log. It begins when fewer than ReadersMax partitions are active.
+// request queues a read of the route's parked log. The read starts once fewer than ReadersMax partitions are
+// active.
 func (r *readers) request(route *route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -23,7 +24,7 @@ func (r *readers) request(route *route) {
 	r.admit()
 }
 
-// release removes one partition from the active ones. Call it when the partition has no batches of its
+// release marks one partition as no longer active. Call it when the partition has no more batches from its
 // parked log in memory.
 func (r *readers) release() {
 	r.mu.Lock()
@@ -41,13 +42,13 @@ func (r *readers) admit() {
 	}
 }
 
-// jobs is a queue of functions that read or write parked logs. One goroutine runs them in order, since
-// they may take long. Each route has only a few in the queue.
+// jobs is a queue of functions that read or write parked logs. They can be slow, so a dedicated goroutine
+// runs them in order. Each route has only a few jobs queued at a time.
 type jobs struct {
 	mu     sync.Mutex
 	list   []func()
 	signal chan struct{}
-	buf    []byte // for reads; only the goroutine uses it
+	buf    []byte // read buffer; only used by that goroutine
 }
 
 func (j *jobs) init() { j.signal = make(chan struct{}, 1) }

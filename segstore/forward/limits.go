@@ -5,17 +5,17 @@ import "time"
 // Timeouts and limits.
 const (
 	ParkAfterDefault = 250 * time.Millisecond
-	parkAfterMax     = 2 * time.Second       // however long the round trip is
-	parkRoundTrips   = 3                     // an answer takes two: to the leader, and from there to its followers
+	parkAfterMax     = 2 * time.Second       // regardless of the round-trip time
+	parkRoundTrips   = 3                     // a response takes two: to the leader, and from there to its followers
 	RefuseAfter      = 5 * time.Second       // how long a batch waits in memory if it can't be parked
 	BackoffMin       = 20 * time.Millisecond // between attempts
 	BackoffMax       = time.Second
 
-	InFlightMax  = 5               // batches of one partition at its leader
-	StaleMax     = 4 * InFlightMax // attempts at former leaders without an answer; above that, a queue waits for answers
-	SequenceMax  = 1 << 30         // of a producer id; after that a new id is used
-	ReadBytesMax = 256 << 10       // of one read of a parked log; a larger batch is read alone
+	InFlightMax  = 5               // batches in flight per partition
+	StaleMax     = 4 * InFlightMax // outstanding attempts at previous leaders; beyond this, a queue waits for responses
+	SequenceMax  = 1 << 30         // sequence numbers per producer ID, after which a new ID is used
+	ReadBytesMax = 256 << 10       // per read of a parked log; a larger batch is read on its own
 	ReadersMax   = 8               // partitions that have parked batches in memory
-	StalledAfter = 2 * time.Second // a batch that an error has delayed for so long is stalled: see ingest.Withdrawer
+	StalledAfter = 2 * time.Second // a batch delayed this long by an error is stalled; see ingest.Withdrawer
 	parkRetry    = time.Second     // between attempts to park
 )

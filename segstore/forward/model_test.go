@@ -15,14 +15,14 @@ import (
 	"cistern/segstore/replica"
 )
 
-// fakeLeader is the leader of a partition. It takes the batches of each producer in the order of their sequence numbers,
-// and recognises duplicates.
+// fakeLeader is a partition leader. It accepts each producer's batches in sequence order and detects
+// duplicates.
 type fakeLeader struct {
-	log       []int64         // numbers of the records that it has
-	producers map[int64]int32 // next sequence number by producer id
+	log       []int64         // numbers of the records it has
+	producers map[int64]int32 // next sequence number, by producer ID
 }
 
-// take appends the records of a batch, and returns the answer.
+// take appends the records of a batch and returns the leader's response.
 func (l *fakeLeader) take(b []byte) error {
 	h, err := batch.Verify(b)
 	if err != nil {
@@ -47,7 +47,7 @@ func (l *fakeLeader) take(b []byte) error {
 	return nil
 }
 
-// model is a queue with simulated surroundings: a leader, a parked log, a network with delays, and a clock.
+// model is a queue in a simulated environment: a leader, a parked log, a network with delays, and a clock.
 type model struct {
 	t      *testing.T
 	rng    *rand.Rand
@@ -55,30 +55,30 @@ type model struct {
 	q      *Queue
 	leader fakeLeader
 
-	requests map[int][]*Attempt // not delivered yet, by leaderNo, in order; -1 for delayed ones
-	leaderNo int                // number of the present leader
+	requests map[int][]*Attempt // not yet delivered, in order, keyed by leaderNo; -1 for delayed requests
+	leaderNo int                // number of the current leader
 	answers  []answer           // on their way to the queue
-	parking  []*Item            // Effects.Park that is not carried out yet; nil: all are
-	reading  int64              // Effects.Read that is not carried out yet; -1: all are
-	saving   bool               // Effects.Save is not carried out yet
+	parking  []*Item            // pending Effects.Park; nil if none
+	reading  int64              // pending Effects.Read; -1 if none
+	saving   bool               // an Effects.Save is pending
 
 	parked  [][]byte // batches in the parked log
-	end     int64    // of the parked log
+	end     int64    // end offset of the parked log
 	durable int64    // durable position in the parked log
 	remap   Remap    // durable
-	ids     int64    // producer ids so far
+	ids     int64    // number of producer IDs issued
 
-	submitted      int64             // records so far; they are numbered from 1 on
-	items          map[*Item][]int64 // batches without an answer, with the numbers of their records
-	answered       map[int64]error   // answers by record
+	submitted      int64             // number of records submitted; they are numbered from 1
+	items          map[*Item][]int64 // incomplete batches and their record numbers
+	answered       map[int64]error   // result by record number
 	confirmsParked bool
-	hasFailures    bool // failures happen at random
+	hasFailures    bool // inject random failures
 	renewals       int64
-	counts         Counts        // of earlier processes
+	counts         Counts        // from earlier processes
 	percent        [outcomes]int // probability of each outcome
 }
 
-// answer is the answer to an attempt.
+// answer is the response to an attempt.
 type answer struct {
 	a   *Attempt
 	err error
@@ -97,7 +97,7 @@ func newModel(t *testing.T, seed uint64) *model {
 
 func (m *model) newID() int64 { m.ids++; return 1<<62 | m.ids }
 
-// open starts a process with the durable state.
+// open starts a process from the durable state.
 func (m *model) open() {
 	m.q = NewQueue(metadata.PartitionID{Stream: "s"}, func() time.Duration { return ParkAfterDefault }, m.newID, func(metadata.Acks) bool { return m.confirmsParked }, m.durable, m.end, m.remap, m.now)
 	m.apply(m.q.Tick(m.now))
@@ -124,22 +124,22 @@ func (m *model) submit() {
 	m.apply(m.q.Submit(m.now, it))
 }
 
-// apply carries out effects, and checks them.
+// apply checks effects and carries them out.
 func (m *model) apply(e *Effects) {
 	for _, it := range e.Answer {
 		for _, n := range m.items[it] {
 			if _, twice := m.answered[n]; twice {
-				m.t.Fatalf("record %d was answered twice", n)
+				m.t.Fatalf("record %d was completed twice", n)
 			}
 			m.answered[n] = it.Err
 			if it.Err == nil && !slices.Contains(m.leader.log, n) && !(it.Offset < 0 && m.isParked(n)) {
-				m.t.Fatalf("record %d is confirmed, but neither at the leader nor parked", n)
+				m.t.Fatalf("record %d is acknowledged, but neither at the leader nor parked", n)
 			}
 		}
 		delete(m.items, it)
 	}
 	for _, a := range e.Send {
-		a.Batch = slices.Clone(a.Batch) // later changes do not affect the request
+		a.Batch = slices.Clone(a.Batch) // so that later changes do not affect the request
 		m.requests[m.leaderNo] = append(m.requests[m.leaderNo], a)
 	}
 	if len(m.requests[m.leaderNo]) > InFlightMax {
@@ -147,22 +147,23 @@ func (m *model) apply(e *Effects) {
 	}
 	if len(e.Park) > 0 {
 		if !m.confirmsParked {
-			m.t.Fatal("batches are parked although parking does not confirm them")
+			m.t.Fatal("batches are parked although parking does not acknowledge them")
 		}
 		if m.parking != nil {
-			m.t.Fatal("Effects.Park before the last one has ended")
+			m.t.Fatal("Effects.Park before the last one has completed")
 		}
 		m.parking = slices.Clone(e.Park)
 	}
 	m.saving = m.saving || e.Save
 	if e.Read >= 0 {
 		if m.reading >= 0 {
-			m.t.Fatal("Effects.Read before the last one has ended")
+			m.t.Fatal("Effects.Read before the last one has completed")
 		}
 		m.reading = e.Read
 	}
 	if n := m.q.Counts().Renewed; n != m.renewals {
-		// A delayed request with old numbers would be stored twice: see the limits of the package.
+		// A delayed request with old numbers would be stored twice; see the limitations in the package
+		// documentation.
 		m.renewals = n
 		m.dropDelayed()
 	}
@@ -179,25 +180,25 @@ func (m *model) isParked(n int64) bool {
 	return false
 }
 
-// dropDelayed removes the delayed requests. Only these have a Done.
+// dropDelayed removes the delayed requests, which are the only ones with Done set.
 func (m *model) dropDelayed() {
 	for n, list := range m.requests {
 		m.requests[n] = slices.DeleteFunc(list, func(a *Attempt) bool { return a.Done != nil })
 	}
 }
 
-// Outcomes of a request, if it does not get the leader's answer.
+// Possible outcomes of a request, other than the leader's normal response.
 const (
-	answerLost     = iota // the leader has taken the batch
-	leaderResigned        // the leader has taken the batch
+	answerLost     = iota // the leader accepted the batch
+	leaderResigned        // the leader accepted the batch
 	fewReplicas
 	noLeader
 	full
-	delayed // the queue gets an error, and the leader gets the request later
+	delayed // the queue gets an error, but the request reaches the leader later
 	outcomes
 )
 
-// randomOutcome returns a random outcome, or outcomes for the leader's answer.
+// randomOutcome returns a random outcome. The value outcomes stands for the leader's normal response.
 func (m *model) randomOutcome() int {
 	if m.hasFailures {
 		draw := m.rng.IntN(100)
@@ -210,7 +211,7 @@ func (m *model) randomOutcome() int {
 	return outcomes
 }
 
-// deliver delivers the oldest request to one of the leaders so far, or a delayed one.
+// deliver delivers either a delayed request or the oldest request to the current or a previous leader.
 func (m *model) deliver() {
 	var numbers []int
 	for n, list := range m.requests {
@@ -225,7 +226,7 @@ func (m *model) deliver() {
 	n := numbers[m.rng.IntN(len(numbers))]
 	a := m.requests[n][0]
 	m.requests[n] = m.requests[n][1:]
-	if a.Done != nil { // a delayed request, for which the queue has had an error
+	if a.Done != nil { // a delayed request, for which the queue has already seen an error
 		_ = m.leader.take(a.Batch)
 		return
 	}
@@ -240,7 +241,7 @@ func (m *model) deliver() {
 		m.answers = append(m.answers, answer{a, replica.ErrNotEnoughReplicas})
 	case outcome == noLeader:
 		m.answers = append(m.answers, answer{a, replica.ErrNoLeader})
-	case outcome == full: // the journal checks for space before it recognises a duplicate
+	case outcome == full: // the journal checks for space before it checks for duplicates
 		m.answers = append(m.answers, answer{a, replica.ErrFull})
 	case outcome == delayed:
 		m.answers = append(m.answers, answer{a, replica.ErrUnreachable})
@@ -260,7 +261,7 @@ func (m *model) has(b []byte) bool {
 	return false
 }
 
-// answer passes a random one of the answers to the queue.
+// answer passes a randomly chosen response to the queue.
 func (m *model) answer() {
 	if len(m.answers) == 0 {
 		return
@@ -271,7 +272,7 @@ func (m *model) answer() {
 	m.apply(m.q.Answered(m.now, x.a, int64(len(m.leader.log)), x.err))
 }
 
-// park carries out Effects.Park. At random, flash is full.
+// park carries out Effects.Park, randomly simulating a full disk.
 func (m *model) park() {
 	if m.parking == nil {
 		return
@@ -305,7 +306,7 @@ func (m *model) read() {
 	from := m.reading
 	m.reading = -1
 	if m.hasFailures && m.rng.IntN(10) == 0 {
-		m.apply(m.q.ReadBack(m.now, nil, errors.New("the card is slow")))
+		m.apply(m.q.ReadBack(m.now, nil, errors.New("the disk is slow")))
 		return
 	}
 	var batches []byte
@@ -324,7 +325,7 @@ func (m *model) save() {
 	}
 	m.saving = false
 	if m.hasFailures && m.rng.IntN(4) == 0 {
-		m.apply(m.q.Saved(m.now, errors.New("the card is slow")))
+		m.apply(m.q.Saved(m.now, errors.New("the disk is slow")))
 		return
 	}
 	m.durable, _ = m.q.Position()
@@ -332,8 +333,9 @@ func (m *model) save() {
 	m.apply(m.q.Saved(m.now, nil))
 }
 
-// forget makes the leader forget its producers, as after a long time without requests. It does nothing while a request is
-// in flight, or while the leader has a batch that it has not confirmed: see the limits of the package.
+// forget makes the leader forget its producers, as it would after a long time without requests. It does
+// nothing while a request is in flight or the leader has an unacknowledged batch; see the limitations in the
+// package documentation.
 func (m *model) forget() {
 	for n, list := range m.requests {
 		if n >= 0 && len(list) > 0 {
@@ -361,7 +363,7 @@ func (m *model) elect() {
 	m.apply(m.q.Changed(m.now, true))
 }
 
-// restart ends the process, and starts another one. Batches in memory are lost.
+// restart stops the process and starts a new one. Batches in memory are lost.
 func (m *model) restart() {
 	m.dropDelayed()
 	m.requests, m.answers, m.parking, m.reading, m.saving = map[int][]*Attempt{}, nil, nil, -1, false
@@ -379,7 +381,7 @@ func (m *model) restart() {
 	m.open()
 }
 
-var errRestart = errors.New("the process has ended")
+var errRestart = errors.New("the process has exited")
 
 func add(a, b Counts) Counts {
 	a.Add(b)
@@ -404,7 +406,7 @@ func (m *model) finish() {
 	m.t.Fatalf("the queue is not idle after 1000 s without failures: %+v", m.q)
 }
 
-// check checks the leader's log. It has all confirmed records, no record twice, and all in order.
+// check verifies that the leader's log has every acknowledged record, in order and without duplicates.
 func (m *model) check() {
 	m.t.Helper()
 	for i := 1; i < len(m.leader.log); i++ {
@@ -415,10 +417,10 @@ func (m *model) check() {
 	for n := int64(1); n <= m.submitted; n++ {
 		err, answered := m.answered[n]
 		if !answered {
-			m.t.Fatalf("no answer for record %d", n)
+			m.t.Fatalf("no response for record %d", n)
 		}
 		if _, found := slices.BinarySearch(m.leader.log, n); err == nil && !found {
-			m.t.Fatalf("record %d is confirmed, but the leader does not have it", n)
+			m.t.Fatalf("record %d is acknowledged, but the leader does not have it", n)
 		}
 	}
 }

@@ -6,14 +6,14 @@ import (
 	"cistern/segstore/replica"
 )
 
-// outbox sends attempts to the leader in the order in which they were added. One goroutine at a
-// time sends. If others add attempts meanwhile, it sends those too.
+// outbox sends attempts to the leader in the order in which they were added. Only one goroutine sends at a
+// time, and it also sends any attempts that others add in the meantime.
 type outbox struct {
 	deliver func([]*replica.Append)
 
 	mu      sync.Mutex
 	waiting []*replica.Append
-	spare   []*replica.Append // an empty buffer for waiting
+	spare   []*replica.Append // empty buffer to swap with pending
 	busy    bool              // a goroutine is sending
 }
 
@@ -23,7 +23,8 @@ func (o *outbox) add(a *replica.Append) {
 	o.mu.Unlock()
 }
 
-// flush sends all attempts. The caller must not hold a route's mutex, since answers may need it at once.
+// flush sends all pending attempts. The caller must not hold a route's mutex, because responses may be
+// delivered synchronously and need it.
 func (o *outbox) flush() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -9,11 +9,11 @@ import (
 	"cistern/segstore/replica"
 )
 
-var errLeaderTimeout = errors.New("its leader has not answered in time")
+var errLeaderTimeout = errors.New("its leader did not respond in time")
 
-// park moves all batches in memory to the parked log when the oldest has waited for ParkAfter.
-// While other batches are parked and the leader does not answer, new ones are parked at once. If
-// parking would confirm none of them, batches stay in memory.
+// park moves all in-memory batches to the parked log once the oldest has waited for ParkAfter. While earlier
+// batches are parked and the leader is unresponsive, new ones are parked immediately. If parking would not
+// allow any of them to be acknowledged, they stay in memory.
 func (q *Queue) park(now time.Time) {
 	waiting := q.oldest()
 	if len(*waiting) == 0 || len(q.parking) > 0 || now.Before(q.parkAgain) {
@@ -54,8 +54,8 @@ type Parked struct {
 	Err  error
 }
 
-// Parked handles the results of Effects.Park, one for each item. After a failed item all later ones
-// must have failed too, unless the failed one was too large.
+// Parked handles the results of Effects.Park, one per item. If an item failed, all later ones must have
+// failed too, unless it failed for being too large.
 func (q *Queue) Parked(now time.Time, results []Parked) *Effects {
 	q.clearEffects()
 	q.parkErr = nil
@@ -80,8 +80,9 @@ func (q *Queue) Parked(now time.Time, results []Parked) *Effects {
 	return q.step(now)
 }
 
-// answerParked answers a batch that is in the parked log. A Kafka client may have asked for more replicas than its stream
-// promises. Its batch has its place among the others, so it is stored, but not confirmed.
+// answerParked completes a batch that has been written to the parked log. A Kafka client may have asked for
+// more replicas than the stream guarantees. Its batch occupies a place in the sequence, so it is stored, but
+// it is not acknowledged.
 func (q *Queue) answerParked(it *Item) {
 	if it.needsReplicas {
 		q.answer(it, -1, replica.ErrNotEnoughReplicas)
@@ -91,8 +92,8 @@ func (q *Queue) answerParked(it *Item) {
 	q.answer(it, -1, nil)
 }
 
-// refuse answers batches with an error if they can't be parked and have waited for RefuseAfter. The
-// leader may have them, so their numbers are not used again.
+// refuse fails the batches that cannot be parked and have waited for RefuseAfter. The leader may have them,
+// so their sequence numbers are not reused.
 func (q *Queue) refuse(now time.Time) {
 	if q.parkErr == nil || len(q.parking) > 0 {
 		return

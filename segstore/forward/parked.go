@@ -11,15 +11,15 @@ import (
 	"cistern/segstore"
 )
 
-// ParkedPrefix is the prefix of the names of streams with parked batches. Each stream can have one,
-// in the same lane and with the same partitions.
+// ParkedPrefix is the name prefix of the streams that hold parked batches. Every stream can have one such
+// companion, in the same lane and with the same partitions.
 const ParkedPrefix = metadata.ParkedPrefix
 
 func parkedID(p metadata.PartitionID) metadata.PartitionID {
 	return metadata.PartitionID{Stream: ParkedPrefix + p.Stream, Partition: p.Partition}
 }
 
-// findParked makes a route for each partition with a parked log.
+// findParked creates a route for each partition that has a parked log.
 func (f *Forwarder) findParked() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -49,7 +49,7 @@ func (r *route) park(items []*Item) {
 	r.log = log
 	closed := r.closed
 	r.mu.Unlock()
-	if closed { // all items are answered
+	if closed { // all items have already been completed
 		return
 	}
 	g := &segstore.Group{Entries: make([]segstore.Entry, len(items))}
@@ -65,7 +65,7 @@ func (r *route) park(items []*Item) {
 	r.f.cfg.Store.Submit(g)
 }
 
-// openParked returns the parked log for the batches of a partition. It creates the log if it does not exist.
+// openParked returns a partition's parked log, creating it if necessary.
 func (f *Forwarder) openParked(id metadata.PartitionID) (*segstore.Log, error) {
 	p := parkedID(id)
 	if log := f.cfg.Store.Log(p); log != nil {
@@ -87,7 +87,7 @@ func (f *Forwarder) openParked(id metadata.PartitionID) (*segstore.Log, error) {
 	return nil, fmt.Errorf("%s: %w", p, segstore.ErrUnknownStream)
 }
 
-// readBack reads the next batches of the parked log into buf, and returns buf.
+// readBack reads the next batches from the parked log into buf and returns it.
 func (r *route) readBack(buf []byte) []byte {
 	r.mu.Lock()
 	from, log := r.readFrom, r.log
@@ -111,9 +111,9 @@ func (r *route) readBack(buf []byte) []byte {
 	return batches
 }
 
-// storePosition stores the position in the parked log. It becomes durable with a later commit, since the
-// leader recognises batches that are sent again. When all batches are handed over, it becomes durable at
-// once: later the leader may have forgotten the producer id.
+// storePosition stores the position in the parked log. It is normally enough for it to become durable with a
+// later commit, since the leader deduplicates resent batches. Once all batches have been handed over, it is
+// synced immediately, because the leader may later forget the producer ID.
 func (r *route) storePosition() {
 	pos, end := r.q.Position()
 	r.log.Release(pos)
@@ -136,7 +136,7 @@ func (r *route) syncPosition() error {
 	return r.f.cfg.Store.State().PutSync(positionKey(r.id), value)
 }
 
-// PositionKeys is the prefix of the keys in segstore.State for the positions in parked logs.
+// PositionKeys is the prefix of the keys in [segstore.State] that hold the positions in parked logs.
 const PositionKeys = "parked/"
 
 func positionKey(p metadata.PartitionID) string { return PositionKeys + p.String() }
@@ -150,8 +150,8 @@ func encodePosition(pos int64, r Remap) (b []byte) {
 	return b
 }
 
-// loadPosition returns the position in a parked log and its Remap. If none is stored, the position is
-// the start: the leader recognises the batches that it has.
+// loadPosition returns the position in a parked log and its Remap. If none is stored, the position is the
+// start of the log, and the leader deduplicates the batches it already has.
 func loadPosition(state *segstore.State, log *segstore.Log) (pos int64, r Remap) {
 	id := log.Partition()
 	id.Stream = strings.TrimPrefix(id.Stream, ParkedPrefix)

@@ -9,86 +9,87 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Queue sends the batches of one partition to its leader, once and in order, or to the parked
-// log. It is a state machine without I/O: each method takes the time and an event, and returns
-// the Effects that the caller has to carry out. Only one goroutine may use it at a time.
+// Queue sends the batches of one partition to its leader, exactly once and in order, or else to the parked
+// log. It is a state machine that does no I/O: each method takes the current time and an event, and returns
+// the Effects that the caller must carry out. It is not safe for concurrent use.
 type Queue struct {
 	partition metadata.PartitionID
 	parkAfter func() time.Duration // see Config.ParkAfter
 	numberer  numberer
-	effects   Effects // of the last event
+	effects   Effects // effects of the last event
 
-	confirmsParked func(metadata.Acks) bool // reports whether a batch with these acks is confirmed when it is parked
+	confirmsParked func(metadata.Acks) bool // reports whether parking is enough to acknowledge a batch with these acks
 
 	// Batches in memory, oldest first.
-	window  []*Item // sent, or to be sent next; if batches are parked, these are read back from flash
+	window  []*Item // sent or next to be sent; read back from disk if any batches are parked
 	parking []*Item // being written to the parked log
 	fresh   []*Item // waiting for the window or the parked log
 
-	inFlight []*Attempt // attempts without an answer at the present leader
-	stale    int        // attempts without an answer at former leaders
+	inFlight []*Attempt // attempts awaiting a response from the current leader
+	stale    int        // attempts awaiting a response from previous leaders
 
-	// After an error, the queue is paused: it sends nothing until inFlight is empty and the backoff is over.
+	// After an error, the queue is paused: it sends nothing until inFlight is empty and the backoff has
+	// elapsed.
 	paused   bool
 	failedAt time.Time     // when the last pause ended
 	retryAt  time.Time     // end of the backoff
 	backoff  retry.Backoff // reset after a success
-	cause    error         // last error of the leader; nil after a success. While it is set, one batch at a time is sent
+	cause    error         // the leader's last error, or nil after a success; while set, batches are sent one at a time
 
-	mustRenew  bool           // the leader does not know the producer id, so the batches need a new one
-	freeNumber batch.Producer // the number of a batch that the leader refused for good: the next batch gets it; ID 0: no such number
-	inDoubt    bool           // the leader may have batches that it has not confirmed
+	mustRenew  bool           // the leader does not know the producer ID, so the batches need a new one
+	freeNumber batch.Producer // number of a permanently rejected batch, for the next batch to reuse; its ID is 0 if there is none
+	inDoubt    bool           // the leader may have batches that it has not acknowledged
 
-	pos, end  int64 // of the parked log: offset of the next batch to hand over, and log end
+	pos, end  int64 // offset of the next batch to hand over, and end offset of the parked log
 	remap     Remap
 	saving    bool      // remap is being saved
 	reading   bool      // the parked log is being read
 	since     time.Time // when the first of the parked batches was parked
-	parkErr   error     // of the last attempt to park, nil if it succeeded
-	parkAgain time.Time // time of the next attempt after parkErr
+	parkErr   error     // error from the last attempt to park; nil if it succeeded
+	parkAgain time.Time // when to retry after parkErr
 
 	counts Counts
 }
 
-// Counts of a queue since its start. `cistern status --json` has the sum over all partitions.
+// Counts holds a queue's counters since it was created. `cistern status --json` shows their sum over all
+// partitions.
 type Counts struct {
 	Parked     int64 `json:"batches_parked"`
-	Confirmed  int64 `json:"records_confirmed"`   // because they were parked
+	Confirmed  int64 `json:"records_confirmed"`   // acknowledged because they were parked
 	HandedOver int64 `json:"batches_handed_over"` // sent from the parked log to the leader
 	Resent     int64 `json:"batches_resent"`
-	Renewed    int64 `json:"producers_renewed"` // new producer ids after a leader forgot the old one
-	Refused    int64 `json:"batches_refused"`   // answered with an error
-	Lost       int64 `json:"records_lost"`      // parked records that flash has lost
+	Renewed    int64 `json:"producers_renewed"` // new producer IDs issued because a leader forgot the old one
+	Refused    int64 `json:"batches_refused"`   // completed with an error
+	Lost       int64 `json:"records_lost"`      // parked records that the disk has lost
 }
 
-// Effects have to be carried out at once, in the order of the fields. The slices are valid until
-// the next call of a method of the queue.
+// Effects lists actions that the caller must carry out immediately, in field order. The slices are valid
+// until the next method call on the queue.
 type Effects struct {
-	Answer []*Item    // answer their senders
+	Answer []*Item    // report the results to their senders
 	Send   []*Attempt // send to the leader, in order; then call Answered
 	Park   []*Item    // append to the parked log, in order; then call Parked
 	Save   bool       // make Position and Remap durable; then call Saved
-	Read   int64      // read the parked log from this offset on; then call ReadBack or Lost. -1 for no read
+	Read   int64      // read the parked log from this offset (-1 for no read); then call ReadBack or Lost
 	Moved  bool       // Position has changed
-	Wake   time.Time  // call Tick at this time; zero if that is not needed
+	Wake   time.Time  // call Tick at this time; zero if not needed
 }
 
-// NewQueue returns a queue. The parked batches with the offsets pos to end-1 are not handed over
-// yet. newID returns a new, unique producer id. confirmsParked reports whether a batch with the given acks
-// may be confirmed when it is parked.
+// NewQueue returns a queue whose parked batches at offsets pos to end-1 have yet to be handed over. newID
+// must return a new, unique producer ID. confirmsParked reports whether a batch with the given acks may be
+// acknowledged once it is parked.
 func NewQueue(p metadata.PartitionID, parkAfter func() time.Duration, newID func() int64, confirmsParked func(metadata.Acks) bool, pos, end int64, remap Remap, now time.Time) *Queue {
 	return &Queue{partition: p, parkAfter: parkAfter, numberer: numberer{newID: newID}, confirmsParked: confirmsParked,
 		pos: pos, end: end, remap: remap, since: now, backoff: retry.Backoff{Min: BackoffMin, Max: BackoffMax}}
 }
 
-// Position returns the offset of the next batch of the parked log to hand over, and the end of
-// the log.
+// Position returns the offset of the next parked batch to hand over, and the end offset of the parked log.
 func (q *Queue) Position() (pos, end int64) { return q.pos, q.end }
 
 // Remap returns the Remap of the parked batches.
 func (q *Queue) Remap() Remap { return q.remap }
 
-// Counts returns the counts since the queue was made.
+// Counts returns the counters accumulated since the queue was created.
 func (q *Queue) Counts() Counts { return q.counts }
 
 // Reading reports whether the parked log is being read, or batches from it may be in memory.
@@ -96,13 +97,13 @@ func (q *Queue) Reading() bool {
 	return q.reading || q.pos < q.end && len(q.window)+len(q.inFlight)+q.stale > 0
 }
 
-// Idle reports whether the queue has no batches and no attempts without an answer.
+// Idle reports whether the queue has no batches and no outstanding attempts.
 func (q *Queue) Idle() bool {
 	return q.pos == q.end && len(q.window)+len(q.parking)+len(q.fresh) == 0 && len(q.inFlight)+q.stale == 0
 }
 
-// CheckWritable returns an error if batches can't be parked and the leader does not answer. New
-// batches would then be refused.
+// CheckWritable returns an error if new batches would be rejected because the leader is unresponsive and
+// parking is failing. The error is the one last passed to [Queue.Parked].
 func (q *Queue) CheckWritable(now time.Time) error {
 	if q.parkErr != nil && now.Before(q.parkAgain) && q.cause != nil {
 		return q.parkErr
@@ -120,14 +121,14 @@ func (q *Queue) Submit(now time.Time, items ...*Item) *Effects {
 	return q.step(now)
 }
 
-// Tick has to be called at Effects.Wake.
+// Tick must be called at the time given by Effects.Wake.
 func (q *Queue) Tick(now time.Time) *Effects {
 	q.clearEffects()
 	return q.step(now)
 }
 
-// Changed handles a change of the partition's metadata. If another gateway leads now, the batches in flight
-// are sent again to the new leader, since the former one may not answer.
+// Changed handles a change in the partition's metadata. If there is a new leader, the batches in flight are
+// resent to it, since the previous leader may never respond.
 func (q *Queue) Changed(now time.Time, hasNewLeader bool) *Effects {
 	q.clearEffects()
 	if hasNewLeader && len(q.inFlight) > 0 && len(q.inFlight)+q.stale <= StaleMax {
@@ -140,9 +141,9 @@ func (q *Queue) Changed(now time.Time, hasNewLeader bool) *Effects {
 	return q.step(now)
 }
 
-// waiting returns the submitted batches that have no answer, oldest first.
+// waiting returns the submitted batches that have not completed, oldest first.
 func (q *Queue) waiting() []*Item {
-	if q.pos < q.end { // the window has parked batches
+	if q.pos < q.end { // the window holds parked batches
 		return slices.Concat(q.parking, q.fresh)
 	}
 	return slices.Concat(q.window, q.parking, q.fresh)
@@ -158,7 +159,7 @@ func (q *Queue) clearEffects() {
 	*e = Effects{Answer: e.Answer[:0], Send: e.Send[:0], Read: -1}
 }
 
-// step sends, parks, reads and refuses batches as far as possible now, and returns the effects.
+// step sends, parks, reads and rejects as many batches as it currently can, and returns the effects.
 func (q *Queue) step(now time.Time) *Effects {
 	q.refuse(now)
 	q.park(now)
@@ -184,11 +185,12 @@ func (q *Queue) fillWindow(now time.Time) {
 	}
 }
 
-// withdraw removes the records from a batch that their senders withdraw. If none remains, it answers the batch, and
-// returns true.
+// withdraw removes from a batch the records that their senders have withdrawn. If none remain, it completes
+// the batch and returns true.
 //
-// A batch keeps its first sequence number. So a leader that has the whole batch recognises the rest of it. Any other
-// leader finds a gap before the next batch, which then gets a new producer id.
+// The batch keeps its first sequence number, so a leader that already has the whole batch treats the
+// remainder as a duplicate. Any other leader sees a gap before the next batch, which then gets a new producer
+// ID.
 func (q *Queue) withdraw(now time.Time, it *Item) (isAnswered bool) {
 	if it.Withdraw == nil {
 		return false
@@ -203,13 +205,13 @@ func (q *Queue) withdraw(now time.Time, it *Item) (isAnswered bool) {
 	}
 	it.Data, it.Records = rest, records
 	if it.numbered {
-		_ = it.setProducer(it.producer) // can't fail, since the batch was just built
+		_ = it.setProducer(it.producer) // cannot fail, since the batch was just built
 	}
 	return false
 }
 
-// assignNumber gives a batch its producer id and sequence number. It returns false if the batch is
-// invalid, and answers it.
+// assignNumber assigns a producer ID and sequence number to a batch. If the batch is invalid, it fails the
+// batch and returns false.
 func (q *Queue) assignNumber(it *Item) bool {
 	if it.numbered {
 		return true
@@ -221,9 +223,9 @@ func (q *Queue) assignNumber(it *Item) bool {
 	return true
 }
 
-// send sends the batches of the window. All batches in flight have the same producer id, since the
-// leader does not keep the order between two. The answer to a batch also confirms those before it, so its
-// attempt has the strongest acks of them all.
+// send sends the batches in the window. All batches in flight must have the same producer ID, because the
+// leader does not preserve order across producers. The response to a batch also acknowledges the ones before
+// it, so each attempt uses the strongest acks setting among them.
 func (q *Queue) send() {
 	limit := InFlightMax
 	if q.cause != nil {
@@ -255,7 +257,7 @@ func (q *Queue) answer(it *Item, offset int64, err error) {
 	q.effects.Answer = append(q.effects.Answer, it)
 }
 
-// nextTick returns the time for the next Tick, zero if none is needed.
+// nextTick returns the time of the next Tick, or zero if none is needed.
 func (q *Queue) nextTick() (at time.Time) {
 	sooner := func(t time.Time) {
 		if at.IsZero() || t.Before(at) {
@@ -279,7 +281,7 @@ func (q *Queue) nextTick() (at time.Time) {
 	return at
 }
 
-// oldest returns the list whose first item is the oldest batch that is in memory only.
+// oldest returns the list that starts with the oldest batch held only in memory.
 func (q *Queue) oldest() *[]*Item {
 	if q.pos == q.end && len(q.window) > 0 {
 		return &q.window
@@ -287,7 +289,7 @@ func (q *Queue) oldest() *[]*Item {
 	return &q.fresh
 }
 
-// pop removes the first item of a list. An empty list keeps its memory.
+// pop removes the first item from a list. A list that becomes empty keeps its backing array.
 func pop(list []*Item) []*Item {
 	list[0] = nil
 	if len(list) == 1 {

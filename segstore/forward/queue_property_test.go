@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// With random failures of leader, network and flash, the leader gets each record at most once and in order. It gets all
-// confirmed records.
+// Under random leader, network and disk failures, the leader gets each record at most once and in order, and
+// it gets every acknowledged record.
 func TestOnceAndInOrder(t *testing.T) {
 	var all Counts
 	for seed := range uint64(150) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := newModel(t, seed)
-			var events []func() // the list has each event several times, so that some happen more often
+			var events []func() // events are repeated in the list to weight them
 			for i, event := range m.events() {
 				for range []int{1, 2, 4}[m.rng.IntN(3)] * eventWeights[i] {
 					events = append(events, event)
@@ -33,10 +33,10 @@ func TestOnceAndInOrder(t *testing.T) {
 	t.Logf("%+v", all)
 }
 
-// eventWeights has the relative frequency of each event of model.events.
+// eventWeights holds the relative frequency of each event in model.events.
 var eventWeights = [...]int{8, 12, 8, 4, 2, 2, 4, 2, 2, 1, 1, 1}
 
-// events returns the events that happen at random.
+// events returns the events to choose from at random.
 func (m *model) events() []func() {
 	return []func(){
 		m.submit,

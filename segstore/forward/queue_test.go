@@ -17,10 +17,11 @@ func newReliableModel(t *testing.T) *model {
 	return m
 }
 
-// inFlight returns the attempts at the present leader that have no answer.
+// inFlight returns the attempts awaiting a response from the current leader.
 func (m *model) inFlight() []*Attempt { return m.requests[m.leaderNo] }
 
-// reply answers an attempt with err. If err is nil, the leader takes the batch, and its answer is used.
+// reply responds to an attempt with err. If err is nil, the batch is passed to the leader and its response is
+// used.
 func (m *model) reply(a *Attempt, err error) {
 	for n, list := range m.requests {
 		m.requests[n] = slices.DeleteFunc(list, func(x *Attempt) bool { return x == a })
@@ -31,7 +32,7 @@ func (m *model) reply(a *Attempt, err error) {
 	m.apply(m.q.Answered(m.now, a, -1, err))
 }
 
-// sleep lets time pass.
+// sleep advances the clock.
 func (m *model) sleep(d time.Duration) {
 	m.now = m.now.Add(d)
 	m.apply(m.q.Tick(m.now))
@@ -54,7 +55,7 @@ func TestInFlightMax(t *testing.T) {
 	m.check()
 }
 
-// The leader refuses a batch for good. The next batch gets its sequence number.
+// When the leader permanently rejects a batch, the next batch reuses its sequence number.
 func TestRefusedBatch(t *testing.T) {
 	m := newReliableModel(t)
 	for range 3 {
@@ -63,7 +64,7 @@ func TestRefusedBatch(t *testing.T) {
 	all := slices.Clone(m.inFlight())
 	m.reply(all[0], nil)
 	m.reply(all[1], replica.ErrTooLarge)
-	m.reply(all[2], nil) // refused, since the one before is missing
+	m.reply(all[2], nil) // rejected because the previous batch is missing
 	again := m.inFlight()
 	if len(again) != 1 || producerOf(again[0]) != producerOf(all[1]) {
 		t.Fatalf("%d batches sent again, the first as %+v; want 1 as %+v", len(again), producerOf(again[0]), producerOf(all[1]))
@@ -72,31 +73,31 @@ func TestRefusedBatch(t *testing.T) {
 	m.check()
 }
 
-// The leader refuses a batch, but a former leader may have taken it. So the next batch does not get its sequence number.
-// Otherwise the leader would take the next batch for a duplicate, and lose it.
+// If the leader rejects a batch that a previous leader may have accepted, the next batch must not reuse its
+// sequence number. Otherwise the leader would discard the next batch as a duplicate.
 func TestRefusedBatchInDoubt(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
 	old := m.inFlight()[0]
-	m.elect() // the former leader may have taken the batch
+	m.elect() // the previous leader may have accepted the batch
 	m.submit()
 	m.submit()
 	m.reply(m.inFlight()[0], replica.ErrFull)
-	_ = m.leader.take(old.Batch) // the former leader takes it, and the answer is lost
+	_ = m.leader.take(old.Batch) // the previous leader accepts it, but the response is lost
 	m.reply(old, replica.ErrUnreachable)
 	m.sleep(BackoffMin)
 	next := slices.Clone(m.inFlight())
 	if len(next) == 0 || producerOf(next[0]).Sequence == 0 {
 		t.Fatalf("%d batches sent, want some with higher sequence numbers", len(next))
 	}
-	// The leader certainly does not have this batch. Its number is used again, the number before it is not.
+	// The leader definitely does not have this batch, so its number is reused. The previous number is not.
 	m.reply(next[0], replica.ErrFull)
 	m.finish()
 	m.check()
 }
 
-// A former leader has taken two batches, and its answers are late. The present leader refuses the first one. The sequence
-// numbers of both are not used for others.
+// A previous leader has accepted two batches, but its responses are late, and the current leader rejects the
+// first one. Neither sequence number may be reused.
 func TestRefusedByNewLeader(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -117,8 +118,8 @@ func TestRefusedByNewLeader(t *testing.T) {
 	m.check()
 }
 
-// The leader takes a batch while it is being parked, and parking fails. A full leader refuses the next attempt. It has the
-// batch, so the next one does not get its sequence number.
+// The leader accepts a batch while it is being parked, and parking fails. The leader's disk then fills up,
+// and it rejects the next attempt. Since it has the batch, the next one must not reuse its sequence number.
 func TestRefusedAfterTaken(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -133,7 +134,7 @@ func TestRefusedAfterTaken(t *testing.T) {
 	m.check()
 }
 
-// The leader forgets the producer id. The batches are sent again with a new one.
+// When the leader forgets the producer ID, the batches are resent with a new one.
 func TestForgottenProducer(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -152,7 +153,8 @@ func TestForgottenProducer(t *testing.T) {
 	m.check()
 }
 
-// All waiting batches are parked when the oldest has waited for ParkAfter. After that, new ones are parked at once.
+// All pending batches are parked once the oldest has waited for ParkAfter. After that, new ones are parked
+// immediately.
 func TestParkAfter(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -168,18 +170,18 @@ func TestParkAfter(t *testing.T) {
 	}
 	m.park()
 	if int64(len(m.answered)) != m.submitted {
-		t.Errorf("%d records confirmed, want %d", len(m.answered), m.submitted)
+		t.Errorf("%d records acknowledged, want %d", len(m.answered), m.submitted)
 	}
 	m.submit()
 	if len(m.parking) != 1 {
-		t.Error("the next batch is not parked at once")
+		t.Error("the next batch is not parked immediately")
 	}
 	m.finish()
 	m.check()
 }
 
-// If parked records can't be confirmed, batches stay in memory. They keep their sequence numbers, since a leader may have
-// them. After the setting is changed, they are parked and confirmed.
+// If parked records could not be acknowledged, batches stay in memory. They keep their sequence numbers,
+// since a leader may have them. Once the option is changed, they are parked and acknowledged.
 func TestWaitInMemory(t *testing.T) {
 	for _, changed := range []bool{false, true} {
 		m := newReliableModel(t)
@@ -192,17 +194,17 @@ func TestWaitInMemory(t *testing.T) {
 			m.sleep(time.Minute)
 		}
 		if m.parking != nil || len(m.answered) > 0 || m.q.CheckWritable(m.now) != nil {
-			t.Fatalf("%d batches to park, %d answers, CheckWritable: %v; want none", len(m.parking), len(m.answered), m.q.CheckWritable(m.now))
+			t.Fatalf("%d batches to park, %d responses, CheckWritable: %v; want none", len(m.parking), len(m.answered), m.q.CheckWritable(m.now))
 		}
 		if m.q.window[0] != first.Item || m.q.window[0].producer != producerOf(first) {
-			t.Errorf("the first batch is now %+v, want %+v as at first", m.q.window[0].producer, producerOf(first))
+			t.Errorf("the first batch is now %+v, want %+v as before", m.q.window[0].producer, producerOf(first))
 		}
 		if changed {
 			m.confirmsParked = true
 			m.sleep(parkRetry)
 			m.park()
 			if int64(len(m.answered)) != m.submitted {
-				t.Errorf("%d records confirmed, want %d", len(m.answered), m.submitted)
+				t.Errorf("%d records acknowledged, want %d", len(m.answered), m.submitted)
 			}
 		}
 		m.finish()
@@ -227,14 +229,14 @@ func TestBackoff(t *testing.T) {
 	m.reply(m.inFlight()[0], replica.ErrNoLeader)
 	m.elect()
 	if len(m.inFlight()) != 1 {
-		t.Error("the new leader does not get the batch at once")
+		t.Error("the new leader does not get the batch immediately")
 	}
 	m.finish()
 	m.check()
 }
 
-// The leader refuses a batch while it is being parked. It is handed over all the same, since after a restart the queue
-// would not know about the refusal.
+// The leader rejects a batch while it is being parked. The batch is handed over anyway, since the queue would
+// not know about the rejection after a restart.
 func TestRefusedWhileParking(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -249,7 +251,7 @@ func TestRefusedWhileParking(t *testing.T) {
 	}
 }
 
-// Flash loses a parked batch. Its records are counted, and the other batches are handed over.
+// When the disk loses a parked batch, its records are counted as lost and the other batches are handed over.
 func TestLostParkedBatch(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -276,7 +278,7 @@ func TestLostParkedBatch(t *testing.T) {
 	}
 }
 
-// While flash is full, batches wait in memory. After RefuseAfter they are refused.
+// While the disk is full, batches wait in memory. They are rejected after RefuseAfter.
 func TestFlashIsFull(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -284,7 +286,7 @@ func TestFlashIsFull(t *testing.T) {
 	m.parking = nil
 	m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
 	if m.q.CheckWritable(m.now) == nil || len(m.answered) != 0 {
-		t.Fatalf("CheckWritable: %v, answers %v; want an error, no answers", m.q.CheckWritable(m.now), m.answered)
+		t.Fatalf("CheckWritable: %v, responses %v; want an error, no responses", m.q.CheckWritable(m.now), m.answered)
 	}
 	for at := m.now; m.now.Sub(at) < RefuseAfter; m.sleep(parkRetry) {
 		if m.parking != nil {
@@ -293,15 +295,15 @@ func TestFlashIsFull(t *testing.T) {
 		}
 	}
 	if m.answered[1] != segstore.ErrFull {
-		t.Errorf("answers after %s: %v, want ErrFull for record 1", RefuseAfter, m.answered)
+		t.Errorf("responses after %s: %v, want ErrFull for record 1", RefuseAfter, m.answered)
 	}
 	m.submit()
 	m.finish()
 	m.check()
 }
 
-// The new leader does not know the producer id, and the former one has not answered yet. The batch can't get new numbers before
-// it does. Until then it is not sent again without a pause.
+// The new leader does not know the producer ID, and the previous one has not responded yet. The batch cannot
+// be renumbered until it does, and in the meantime must not be resent without a backoff.
 func TestGapWhileFormerLeaderIsSilent(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -310,6 +312,6 @@ func TestGapWhileFormerLeaderIsSilent(t *testing.T) {
 	m.elect()
 	m.reply(m.inFlight()[0], replica.ErrUnknownProducer)
 	if n := len(m.inFlight()); n > 0 {
-		t.Errorf("%d batches were sent again at once", n)
+		t.Errorf("%d batches were resent immediately", n)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// route has the queue of one partition, and carries out its effects.
+// route owns the queue of one partition and carries out its effects.
 type route struct {
 	f  *Forwarder
 	id metadata.PartitionID
@@ -18,27 +18,27 @@ type route struct {
 	mu     sync.Mutex
 	q      *Queue
 	closed bool
-	log    *segstore.Log // the parked log; nil: not created yet
+	log    *segstore.Log // the parked log; nil until it is created
 
-	inheritedEnd int64 // end of the parked log at the start; see Inherited
+	inheritedEnd int64 // end offset of the parked log at startup; see Inherited
 	inheritedAt  int64
 
-	// From the last metadata.
+	// From the most recent metadata.
 	leaderEpoch    int32
 	partitionEpoch int32
 
-	wakeAt   time.Time   // Effects.Wake of the queue
+	wakeAt   time.Time   // the queue's Effects.Wake
 	timer    *time.Timer // calls wake
-	timerEnd time.Time   // when the timer calls wake; zero if it does not run
+	timerEnd time.Time   // when the timer fires; zero if it is not running
 	readFrom int64       // offset of the next read of the parked log
-	reading  bool        // the route is active in Forwarder.readers, or waits there
+	reading  bool        // the route is active or waiting in Forwarder.readers
 
-	// At the last call of logChanges.
+	// As of the last call to logChanges.
 	lastCounts Counts
 	hadParked  bool // batches were parked
 }
 
-// addRoute makes a route. Forwarder.mu is held.
+// addRoute creates a route. Forwarder.mu must be held.
 func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 	r := &route{f: f, id: id}
 	if s := f.cfg.Image().Partition(id); s != nil {
@@ -53,7 +53,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 	}
 	if r.hadParked = pos < end; r.hadParked {
 		r.inheritedEnd, r.inheritedAt = end, lastTimestamp(r.log)
-		f.log.Warn("forward: found parked batches of an earlier process", "partition", id, "records", end-pos)
+		f.log.Warn("forward: found batches parked by an earlier process", "partition", id, "records", end-pos)
 	}
 	r.q = NewQueue(id, f.parkAfter, newProducerID, func(acks metadata.Acks) bool { return f.ConfirmsParked(id, acks) }, pos, end, remap, time.Now())
 	r.timer = time.AfterFunc(time.Hour, r.wake)
@@ -62,7 +62,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 	return r
 }
 
-// step passes an event to the queue, and carries out the effects.
+// step passes an event to the queue and carries out the effects.
 func (r *route) step(event func(*Queue, time.Time) *Effects) {
 	r.mu.Lock()
 	if !r.closed {
@@ -72,7 +72,7 @@ func (r *route) step(event func(*Queue, time.Time) *Effects) {
 	r.f.outbox.flush()
 }
 
-// submit queues a batch. release may be nil: see Item.
+// submit queues a batch. release may be nil; see Item.
 func (r *route) submit(b *ingest.Batch, release func(error)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -94,7 +94,7 @@ func (r *route) checkWritable() error {
 	return nil
 }
 
-// setMetadata passes a change of the partition's metadata to the queue.
+// setMetadata passes a change in the partition's metadata to the queue.
 func (r *route) setMetadata(s *metadata.PartitionState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -106,7 +106,7 @@ func (r *route) setMetadata(s *metadata.PartitionState) {
 	r.apply(r.q.Changed(time.Now(), hasNewLeader))
 }
 
-// apply carries out effects. The mutex is held, so that answers and attempts stay in order.
+// apply carries out effects. r.mu must be held, which keeps completions and attempts in order.
 func (r *route) apply(e *Effects) {
 	for _, it := range e.Answer {
 		r.answer(it)
@@ -140,7 +140,8 @@ func (r *route) apply(e *Effects) {
 	r.logChanges()
 }
 
-// setTimer sets the timer to wakeAt. A timer that ends earlier stays: wake sets it again.
+// setTimer arms the timer for wakeAt. If it is already due to fire earlier, it is left as is, and wake rearms
+// it.
 func (r *route) setTimer() {
 	if !r.wakeAt.IsZero() && (r.timerEnd.IsZero() || r.wakeAt.Before(r.timerEnd)) {
 		r.timerEnd = r.wakeAt
@@ -161,7 +162,7 @@ func (r *route) wake() {
 	r.f.outbox.flush()
 }
 
-// handleAnswer passes the leader's answer to an attempt to the queue.
+// handleAnswer passes the leader's response for an attempt to the queue.
 func (r *route) handleAnswer(a *Attempt) {
 	r.step(func(q *Queue, now time.Time) *Effects {
 		effects := q.Answered(now, a, a.BaseOffset, a.Err)
@@ -170,16 +171,16 @@ func (r *route) handleAnswer(a *Attempt) {
 	})
 }
 
-// answer answers a batch of ingest.
+// answer completes the ingest batch that owns an item.
 func (r *route) answer(it *Item) {
 	b := it.Owner.(*ingest.Batch)
 	if it.InFlight() {
-		b.Data = nil // an attempt may still read the bytes
+		b.Data = nil // an attempt may still be reading the bytes
 	}
 	finish(b, it.Offset, it.Err)
 }
 
-// logChanges logs when parking begins and ends, and when records are lost.
+// logChanges logs when parking starts and stops, and when records are lost.
 func (r *route) logChanges() {
 	pos, end := r.q.Position()
 	c := r.q.Counts()
@@ -188,12 +189,12 @@ func (r *route) logChanges() {
 		log.Warn("forward: the leader has forgotten the producer id, or records were withdrawn; using a new id", "partition", r.id)
 	}
 	if c.Lost > r.lastCounts.Lost {
-		log.Error("forward: flash has lost parked records", "partition", r.id, "records", c.Lost-r.lastCounts.Lost)
+		log.Error("forward: the disk has lost parked records", "partition", r.id, "records", c.Lost-r.lastCounts.Lost)
 	}
 	if hasParked := pos < end; hasParked != r.hadParked {
 		r.hadParked = hasParked
 		if hasParked {
-			log.Warn("forward: parking records, since the leader has not answered in time", "partition", r.id, "cause", r.q.cause)
+			log.Warn("forward: parking records because the leader did not respond in time", "partition", r.id, "cause", r.q.cause)
 		} else {
 			log.Info("forward: the leader has all parked records", "partition", r.id, "batches", c.HandedOver)
 		}
@@ -201,7 +202,7 @@ func (r *route) logChanges() {
 	r.lastCounts = c
 }
 
-// close answers the remaining batches with an error.
+// close fails the remaining batches.
 func (r *route) close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -209,7 +210,7 @@ func (r *route) close() {
 	r.timer.Stop()
 	for _, it := range r.q.waiting() {
 		it.Offset, it.Err = -1, ingest.ErrUnavailable
-		it.Owner.(*ingest.Batch).Data = nil // the store may still read the bytes
+		it.Owner.(*ingest.Batch).Data = nil // the store may still be reading the bytes
 		r.answer(it)
 	}
 }

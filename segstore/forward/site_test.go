@@ -21,18 +21,19 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// testSite is a site of three gateways in one process, with a simulated network and simulated cards. Everything else is
-// real. It runs in a synctest bubble, so it measures the simulated delays only, not the speed of the computer.
+// testSite is a three-node site in one process, with a simulated network and simulated disks. Everything else
+// is real. It runs in a synctest bubble, so it measures only the simulated delays and not the speed of the
+// host.
 type testSite struct {
 	t        testing.TB
-	delay    time.Duration // of one message between gateways, on average
+	delay    time.Duration // average delay of a message between gateways
 	mu       sync.Mutex
 	image    *metadata.Image
 	gateways []*siteGateway
-	slow     atomic.Int32 // number of the gateway whose card is slow, 0 for none
+	slow     atomic.Int32 // number of the gateway with a slow disk; 0 for none
 	rng      *rand.Rand
-	used     int32         // number of partitions to which run publishes
-	pause    time.Duration // of a device after a confirmation, at most
+	used     int32         // number of partitions that run publishes to
+	pause    time.Duration // a device's maximum pause after an acknowledgment
 
 	running sync.WaitGroup
 	stop    context.CancelFunc
@@ -49,7 +50,7 @@ type siteGateway struct {
 	acc      *ingest.Accumulator
 }
 
-// propose makes a change of the metadata, and applies it on all gateways.
+// propose applies a metadata change on all gateways.
 func (s *testSite) propose(c metadata.Change) metadata.Result {
 	s.mu.Lock()
 	image, r := controller.Apply(s.image, s.image.Index+1, c)
@@ -67,7 +68,7 @@ func (s *testSite) Propose(_ context.Context, c metadata.Change) (metadata.Resul
 	return s.propose(c), nil
 }
 
-// siteSeed is always the same, since the results are compared with limits.
+// siteSeed is fixed because the results are compared against thresholds.
 const siteSeed = 17
 
 // random returns a random duration below d.
@@ -141,7 +142,7 @@ func newSite(t testing.TB, delay time.Duration) *testSite {
 		g.acc = ingest.New(ingest.Config{Store: g.store, Journal: g.f})
 	}
 	c := metadata.DefaultStreamConfig("s")
-	c.Partitions, c.MinInsync, c.CommitWindow, c.Replicas, c.Codec = sitePartitions, 2, 0, 3, metadata.CodecNone // encoders are pooled, and can't be used in another bubble
+	c.Partitions, c.MinInsync, c.CommitWindow, c.Replicas, c.Codec = sitePartitions, 2, 0, 3, metadata.CodecNone // encoders are pooled and can't be shared across bubbles
 	if r := s.propose(metadata.Change{PutStream: &metadata.PutStream{Config: c}}); r.Err() != nil {
 		t.Fatal(r.Err())
 	}
@@ -163,7 +164,7 @@ func (s *testSite) close() {
 	}
 }
 
-// commits returns the number of commits of all gateways.
+// commits returns the total number of commits on all gateways.
 func (s *testSite) commits() (n int64) {
 	for _, g := range s.gateways {
 		n += g.store.Stats().Commits
@@ -194,8 +195,8 @@ func (d *device) publish(ctx context.Context) (took time.Duration, err error) {
 	return time.Since(began), err
 }
 
-// run publishes with this number of devices. After the duration warmUp it measures for the duration span. It returns the
-// sorted latencies of the messages, and the number of commits of all gateways.
+// run publishes from the given number of devices, measuring for span after an initial warmUp. It returns the
+// sorted message latencies and the total number of commits on all gateways.
 func (s *testSite) run(devices int, warmUp, span time.Duration) (latencies []time.Duration, commits int64) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var mu sync.Mutex
@@ -240,15 +241,16 @@ func (s *testSite) run(devices int, warmUp, span time.Duration) (latencies []tim
 	return latencies, commits
 }
 
-// The latency and the number of commits of a site whose cards take 4.3 ms for a commit. A single device waits for one
-// commit and the network. Several devices share commits. Without the group-commit delay (segstore), 16 devices need 0.75
-// commits per message, with a median latency of 17 ms. With it they need 0.43 to 0.48, and 10.5 to 12.9 ms, depending on
-// the order of the goroutines. With one partition, all share a round (replica): without rounds they need 0.4, and 9.3 ms.
+// This measures the latency and number of commits of a site whose disks take 4.3 ms per commit. A single
+// device waits for one commit plus the network, and several devices share commits. Without segstore's group
+// commit delay, 16 devices need 0.75 commits per message at a median latency of 17 ms. With it, they need
+// 0.43 to 0.48 at 10.5 to 12.9 ms, depending on goroutine scheduling. With one partition, all devices share
+// the leader's group commit (package replica); without that they need 0.4 at 9.3 ms.
 func TestLatencyAndCommits(t *testing.T) {
 	for _, r := range []struct {
 		devices    int
 		partitions int32
-		median     time.Duration // at most
+		median     time.Duration // maximum
 		commits    float64       // per message
 	}{
 		{1, sitePartitions, 6500 * time.Microsecond, 3.1},
@@ -274,13 +276,14 @@ func TestLatencyAndCommits(t *testing.T) {
 
 func medianOf(t *testing.T, sorted []time.Duration) time.Duration {
 	if len(sorted) == 0 {
-		t.Fatal("no message was confirmed")
+		t.Fatal("no message was acknowledged")
 	}
 	return sorted[len(sorted)/2]
 }
 
-// The cards stall once, so the partition is late. Records arrive faster than its leader takes single ones. The latency returns
-// to that of a few commits. Without deferred batches (ingest) it stays at 190 ms.
+// The disks stall once, which makes the partition late, and records arrive faster than its leader can accept
+// them one by one. Latency must return to that of a few commits. Without deferred batches (package ingest),
+// it stays at 190 ms.
 func TestSpeedReturnsAfterAStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2*time.Millisecond)

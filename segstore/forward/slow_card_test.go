@@ -11,8 +11,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// The card of one gateway begins to take 3 s for a flush. The other gateways lead all partitions. Devices wait until the
-// slow gateway is out of sync, and not longer, whatever gateway they use.
+// One gateway's disk starts taking 3 s per flush, while the other gateways lead all partitions. Whichever
+// gateway they use, devices wait only until the slow gateway drops out of the ISR.
 func TestSlowCardOfOneGateway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const slow = 3

@@ -7,22 +7,22 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Status of a Forwarder.
+// Status describes the state of a Forwarder.
 type Status struct {
-	Partitions []PartitionStatus // those with records that wait for their leader, sorted by name
-	Counts     Counts            // of all partitions, since the start
+	Partitions []PartitionStatus // partitions with records waiting for their leader, sorted by name
+	Counts     Counts            // summed over all partitions, since startup
 }
 
 // PartitionStatus describes the records of one partition that its leader does not have yet.
 type PartitionStatus struct {
 	Partition metadata.PartitionID
-	Parked    int64     // records in the parked log that are not handed over
+	Parked    int64     // records in the parked log that have not been handed over
 	Held      int64     // records that have waited in memory for longer than heldAfter
-	Since     time.Time // when the oldest record was parked or submitted; for records of an earlier process, the start of this one
-	Cause     string    // the last error of the leader, empty after a success
+	Since     time.Time // when the oldest record was parked or submitted; the startup time if it is from an earlier process
+	Cause     string    // the leader's last error; empty after a success
 }
 
-// Status returns the partitions with waiting records, and the counts.
+// Status returns the partitions that have a backlog for their leader, and the counters.
 func (f *Forwarder) Status() Status {
 	s, now := Status{}, time.Now()
 	for _, r := range f.all() {

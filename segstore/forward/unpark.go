@@ -9,7 +9,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// readMore requests the next batches of the parked log when the leader has taken all batches of the last read.
+// readMore requests the next batches from the parked log once the leader has accepted all batches from the
+// last read.
 func (q *Queue) readMore() {
 	if q.pos < q.end && len(q.window) == 0 && !q.reading {
 		q.reading = true
@@ -17,12 +18,12 @@ func (q *Queue) readMore() {
 	}
 }
 
-// ReadBack handles the result of Effects.Read: whole batches from that offset on, or an error. The
-// queue copies the batches.
+// ReadBack handles the result of Effects.Read, which is either whole batches starting at that offset or an
+// error. The queue copies the batches.
 func (q *Queue) ReadBack(now time.Time, batches []byte, err error) *Effects {
 	q.clearEffects()
 	q.reading = false
-	if err == nil && !q.paused { // in a pause the batches are not needed, and are read again later
+	if err == nil && !q.paused { // while paused, the batches are not needed and will be reread later
 		err = q.addReadBack(batches)
 	}
 	if err != nil {
@@ -53,13 +54,13 @@ func (q *Queue) addReadBack(batches []byte) error {
 		q.window = append(q.window, it)
 	}
 	if len(q.window) == 0 {
-		return fmt.Errorf("%s: the parked log ends at %d, and has no batch at %d", q.partition, q.end, q.pos)
+		return fmt.Errorf("%s: the parked log ends at %d but has no batch at %d", q.partition, q.end, q.pos)
 	}
 	return nil
 }
 
-// Lost handles an Effects.Read that failed because flash has lost the records up to next. The queue
-// continues at next.
+// Lost handles an Effects.Read that failed because the disk has lost the records up to next. The queue
+// resumes at next.
 func (q *Queue) Lost(now time.Time, next int64) *Effects {
 	q.clearEffects()
 	q.reading = false

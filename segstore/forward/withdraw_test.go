@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// withdrawer is a Completion that withdraws its records when one is stalled.
+// withdrawer is a Completion that withdraws its records as soon as one is stalled.
 type withdrawer struct {
 	answers
 	isWithdrawn atomic.Bool
@@ -22,8 +22,9 @@ func (w *withdrawer) Withdraws(isStalled bool) bool {
 	return w.isWithdrawn.Load()
 }
 
-// Records that an outage has delayed are withdrawn, from batches in flight and from those that wait. The other records of
-// these batches are stored once and in order, whichever batches the leader has got before the outage.
+// Records delayed by an outage are withdrawn from both in-flight and queued batches. The other records in
+// those batches are stored exactly once and in order, regardless of which batches reached the leader before
+// the outage.
 func TestWithdrawnRecords(t *testing.T) {
 	for arrived := range 4 {
 		for _, outage := range []time.Duration{StalledAfter / 2, 2 * StalledAfter} {
@@ -39,7 +40,7 @@ func withdrawAfterOutage(t *testing.T, arrived int, outage time.Duration) {
 	g := newGateway(t, 2, "s")
 	g.setLeaderError(errNoAnswer)
 	plain, w := &answers{}, &withdrawer{}
-	isPlain := func(n int64) bool { return n%3 == 0 && n%8 < 4 } // every second batch has no such record
+	isPlain := func(n int64) bool { return n%3 == 0 && n%8 < 4 } // every other batch has no such record
 	for n := int64(1); n <= records; n++ {
 		if isPlain(n) {
 			g.publish(p0, n, n, plain)
@@ -47,12 +48,12 @@ func withdrawAfterOutage(t *testing.T, arrived int, outage time.Duration) {
 			g.publish(p0, n, n, w)
 		}
 		if n%4 == 3 {
-			time.Sleep(60 * time.Millisecond) // the next records are in another batch
+			time.Sleep(60 * time.Millisecond) // so that the next records go into another batch
 		}
 	}
 	g.mu.Lock()
 	for _, a := range g.pending[:arrived] {
-		_ = g.leader(p0).take(a.Batch) // the answer is lost
+		_ = g.leader(p0).take(a.Batch) // the response is lost
 	}
 	g.mu.Unlock()
 	want := g.recordsOf(p0)

@@ -15,33 +15,35 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Limits of the records that wait in memory.
+// Limits on the records buffered in memory.
 const (
-	PendingBytesDefault = 8 << 20 // of one lane, uncompressed; Append blocks at this limit
-	outstandingMax      = 2       // unfinished commits of one lane
+	PendingBytesDefault = 8 << 20 // per lane, uncompressed; Append blocks at this limit
+	outstandingMax      = 2       // unfinished commits per lane
 
-	// For leaders on other gateways:
-	collectorsMax = 8               // of one lane
+	// These apply when leaders can be on other gateways.
+	collectorsMax = 8               // per lane
 	pendingShare  = 4               // each collector may hold PendingBytesMax divided by this
-	ownShare      = 16              // a partition below this fraction of a collector's memory is not held back by stuck ones
-	roomWaitMax   = 5 * time.Second // how long Append waits for room, since a leader may be unreachable for days
+	ownShare      = 16              // a partition using less than 1/ownShare of a collector's memory is not held back by stuck ones
+	roomWaitMax   = 5 * time.Second // how long Append waits for buffer space, since a leader may be unreachable for days
 )
 
-// Config of an Accumulator.
+// Config configures an Accumulator.
 type Config struct {
-	// Journal takes the batches. If it is nil, they are written to the logs of Store, which have to belong to no site.
+	// Journal receives the batches. If it is nil, they are written directly to the logs of Store, which must
+	// not belong to a site.
 	Journal Journal
 	Store   *segstore.Store
 
-	// PendingBytesMax limits the records of one lane that wait for a commit or its answer; 0 is
-	// PendingBytesDefault. Append blocks at this limit.
+	// PendingBytesMax limits, per lane, the size of the records that are waiting for a commit or its result.
+	// Append blocks at this limit. 0 means PendingBytesDefault.
 	PendingBytesMax int
 
 	// Budget sets the commit window of streams with commit_window = "auto". If it is nil, their window is 0.
 	Budget *Budget
 
-	// CheckLarge returns an error if some gateway can't store a batch of this size. It is called for records above
-	// metadata.BatchBytesMax, in streams that don't drain. If it is nil, such records are refused.
+	// CheckLarge returns an error if any gateway cannot store a batch of this size. It is called for records
+	// larger than metadata.BatchBytesMax in streams that are not drained. If it is nil, such records are
+	// rejected.
 	CheckLarge func(batchBytes int) error
 
 	Logger *slog.Logger
@@ -54,24 +56,24 @@ type Accumulator struct {
 
 	mu         sync.RWMutex
 	partitions map[metadata.PartitionID]*partition
-	collectors map[string]*collector // by collectorName
+	collectors map[string]*collector // keyed by collectorName
 	stopped    bool
 	wg         sync.WaitGroup
 }
 
-// partition collects the records of one partition. The fields from config on are guarded by the
+// partition collects the records of one partition. The fields from config onward are guarded by the
 // collector's lock.
 type partition struct {
 	id        metadata.PartitionID
 	collector *collector
 
 	config metadata.StreamConfig
-	open   *waitingBatch // the batch for the next record, nil if no record waits
-	held   int           // its part of collector.held
-	late   int           // number of unanswered batches for which no group waits any more
+	open   *waitingBatch // the batch that the next record goes into; nil if there is none
+	held   int           // this partition's contribution to collector.held
+	late   int           // number of in-flight batches that no group is waiting for anymore
 }
 
-// New returns an Accumulator, which runs until Close.
+// New returns an Accumulator that runs until Close is called.
 func New(cfg Config) *Accumulator {
 	cfg.PendingBytesMax = cmp.Or(cfg.PendingBytesMax, PendingBytesDefault)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
@@ -80,7 +82,7 @@ func New(cfg Config) *Accumulator {
 	}
 	pendingMax := cfg.PendingBytesMax
 	if !cfg.Journal.IsLocal() {
-		pendingMax /= pendingShare // the limits of a lane's collectors add up to more, since they are rarely all full at once
+		pendingMax /= pendingShare // the limits of a lane's collectors add up to more, but they are rarely all full at the same time
 	}
 	return &Accumulator{
 		pendingMax: pendingMax,
@@ -90,12 +92,14 @@ func New(cfg Config) *Accumulator {
 	}
 }
 
-// Append adds a record to a partition. c.Complete(seq, …) is called when the record is durable, or
-// can't become durable; c may be nil. The record and its slices may be reused when Append returns.
+// Append adds a record to a partition. c.Complete(seq, …) is called once the record is durable or has failed;
+// c may be nil. The record and its slices may be reused after Append returns.
 //
-// Append blocks while the limit PendingBytesMax is reached, until there is room or ctx ends: see also
-// Journal.IsLocal. A [Sender] blocks later. After an error (ErrFull, ErrTooLarge, ErrUnavailable,
-// ErrUnknownPartition, or ctx's) the record was not taken.
+// While the buffer is at PendingBytesMax, Append blocks until space is available or ctx is canceled (see also
+// Journal.IsLocal). A [Sender] may exceed the limit slightly before it blocks.
+//
+// It returns [ErrFull], [ErrTooLarge], [ErrUnavailable], [ErrUnknownPartition] or the context's error, in
+// which case the record was not accepted.
 func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *batch.Record, c Completion, seq uint64) error {
 	p, err := a.partition(id)
 	if err != nil {
@@ -109,11 +113,13 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 	return p.collector.append(ctx, p, r, c, seq)
 }
 
-// Imported is a context for Append of a record that another gateway has confirmed. It may be large in any stream: it
-// can't be refused any more, and would stop the records behind it. It is answered after its commit, also with acks = 0.
+// Imported is a context for appending a record that another gateway has already acknowledged. Such a record
+// may be large in any stream, because it is too late to reject it and it would block the records after it. It
+// completes only after its commit, even with acks = 0.
 type Imported struct{ context.Context }
 
-// checkLarge returns ErrTooLarge, with the cure, unless a partition takes a record above metadata.BatchBytesMax.
+// checkLarge returns ErrTooLarge, with a hint, unless the partition accepts a record larger than
+// metadata.BatchBytesMax.
 func (a *Accumulator) checkLarge(ctx context.Context, id metadata.PartitionID, size int) error {
 	c, err := a.lookUp(id)
 	_, isImported := ctx.(Imported)
@@ -121,10 +127,10 @@ func (a *Accumulator) checkLarge(ctx context.Context, id metadata.PartitionID, s
 	case err != nil:
 		return err
 	case c.Drains() && !isImported:
-		err = fmt.Errorf("stream %q goes to the centre and takes %s: route the topic to a stream with drain = false",
+		err = fmt.Errorf("stream %q is sent upstream and accepts at most %s: route the topic to a stream with drain = false",
 			id.Stream, human.Count(metadata.BatchBytesMax))
-	case a.cfg.CheckLarge == nil || id.Stream == metadata.RefusedStream: // a large record would replace all other refused ones
-		err = fmt.Errorf("stream %q takes %s", id.Stream, human.Count(metadata.BatchBytesMax))
+	case a.cfg.CheckLarge == nil || id.Stream == metadata.RefusedStream: // a large record would displace all other rejected messages
+		err = fmt.Errorf("stream %q accepts at most %s", id.Stream, human.Count(metadata.BatchBytesMax))
 	default:
 		err = a.cfg.CheckLarge(size)
 	}
@@ -174,14 +180,14 @@ func (a *Accumulator) addPartition(id metadata.PartitionID) (*partition, error) 
 	return p, nil
 }
 
-// collectorName returns the name of a partition's collector. Each lane has one for each leading gateway, so that a slow
-// leader does not delay the partitions of other leaders. A partition keeps its collector when its leader changes. Then a
-// slow leader may delay partitions of others.
+// collectorName returns the name of a partition's collector. Each lane has one collector per leading gateway,
+// so that a slow leader does not delay other leaders' partitions. A partition keeps its collector when its
+// leader changes, however, so after a change such delays are possible.
 func (a *Accumulator) collectorName(p metadata.PartitionID, lane string) string {
 	return fmt.Sprintf("%s/%d", lane, uint(a.cfg.Journal.LeaderID(p))%collectorsMax)
 }
 
-// lookUp returns a partition's settings.
+// lookUp returns the configuration of a partition's stream.
 func (a *Accumulator) lookUp(id metadata.PartitionID) (metadata.StreamConfig, error) {
 	c, known := a.cfg.Journal.Stream(id.Stream)
 	if !known || id.Partition < 0 || id.Partition >= c.Partitions {
@@ -190,23 +196,23 @@ func (a *Accumulator) lookUp(id metadata.PartitionID) (metadata.StreamConfig, er
 	return c, nil
 }
 
-// refreshConfig updates a partition's settings from the site, once per batch. It returns an error
-// if the partition takes no records now.
+// refreshConfig reloads a partition's stream configuration from the site, once per batch. It returns an error
+// if the partition is not currently accepting records.
 func (a *Accumulator) refreshConfig(p *partition) (err error) {
 	lane := p.config.Lane
 	if p.config, err = a.lookUp(p.id); err != nil {
 		return err
 	}
-	p.config.Lane = lane // the lane of this collector does not change
+	p.config.Lane = lane // a collector's lane never changes
 	if err := a.cfg.Journal.CheckWritable(p.id); err != nil {
 		return fmt.Errorf("%s: %w", p.id, err)
 	}
 	return nil
 }
 
-// Close commits the waiting records, answers them, and returns when all goroutines have ended.
-// Later calls of Append fail with ErrUnavailable. Other gateways have closeWait to answer. After that,
-// unconfirmed records fail with ErrUnavailable.
+// Close commits and completes the buffered records, and waits for all goroutines to exit. Subsequent calls to
+// Append fail with [ErrUnavailable]. Other gateways are given closeWait to respond, after which
+// unacknowledged records fail with ErrUnavailable.
 func (a *Accumulator) Close() {
 	a.mu.Lock()
 	a.stopped = true
@@ -217,7 +223,7 @@ func (a *Accumulator) Close() {
 	a.wg.Wait()
 }
 
-// cause translates the store's errors into those of this package.
+// cause translates a store error into one of this package's errors.
 func cause(err error) error {
 	switch {
 	case err == nil:

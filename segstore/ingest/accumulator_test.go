@@ -44,7 +44,7 @@ type device struct {
 
 func (d *device) Complete(seq uint64, offset int64, err error) bool {
 	if err == nil && seq != uint64(len(d.offsets)) {
-		err = fmt.Errorf("answer for record %d, want %d", seq, len(d.offsets))
+		err = fmt.Errorf("response for record %d, want %d", seq, len(d.offsets))
 	}
 	d.offsets = append(d.offsets, offset)
 	d.answer <- err
@@ -86,7 +86,7 @@ func TestRecordsAreAnsweredInOrder(t *testing.T) {
 		g := s.Log(metadata.PartitionID{Stream: "a", Partition: int32(i % 4)})
 		for n, offset := range d.offsets {
 			if got := recordAt(t, g, offset); string(got.Key) != fmt.Sprintf("device/%d", i) || string(got.Value) != fmt.Sprint(n) {
-				t.Fatalf("device %d, record %d: at its offset %d is %s %s", i, n, offset, got.Key, got.Value)
+				t.Fatalf("device %d, record %d: its offset %d holds %s %s", i, n, offset, got.Key, got.Value)
 			}
 		}
 	}
@@ -110,13 +110,13 @@ func recordAt(t *testing.T, g *segstore.Log, offset int64) batch.Record {
 	return batch.Record{}
 }
 
-// counter is a Completion that counts answers.
+// counter is a Completion that counts responses.
 type counter struct {
 	mu   sync.Mutex
 	n    int
-	last error // the last error of an answer
+	last error // error of the last failed response
 	want int
-	done chan struct{} // closed after want answers
+	done chan struct{} // closed after want responses
 }
 
 func newCounter(want int) *counter { return &counter{want: want, done: make(chan struct{})} }
@@ -136,7 +136,7 @@ func (c *counter) Complete(_ uint64, _ int64, err error) bool {
 
 func (c *counter) Flush() {}
 
-// All records that arrive in a commit window are in one commit.
+// All records that arrive within a commit window go into one commit.
 func TestCommitWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := openStore(t, uncompressed(stream("a", 1, 50*time.Millisecond)), uncompressed(stream("b", 1, 50*time.Millisecond)))
@@ -156,13 +156,14 @@ func TestCommitWindow(t *testing.T) {
 	})
 }
 
-// uncompressed returns c without compression. Encoders are pooled, and can't be used in another synctest bubble.
+// uncompressed returns c without compression, because encoders are pooled and cannot be shared across
+// synctest bubbles.
 func uncompressed(c metadata.StreamConfig) metadata.StreamConfig {
 	c.Codec = metadata.CodecNone
 	return c
 }
 
-// A commit begins before the end of its window if CommitBytes are waiting.
+// A commit starts before its window ends once CommitBytes have accumulated.
 func TestCommitBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := uncompressed(stream("a", 1, time.Minute))
@@ -194,7 +195,7 @@ func TestCloseCommitsWaitingRecords(t *testing.T) {
 		}
 		acc.Close()
 		if end := s.Log(metadata.PartitionID{Stream: "a"}).EndOffset(); c.n != 3 || c.last != nil || end != 3 {
-			t.Errorf("%d answers, last error %v, log end %d; want 3, none, 3", c.n, c.last, end)
+			t.Errorf("%d responses, last error %v, log end %d; want 3, none, 3", c.n, c.last, end)
 		}
 		err := acc.Append(t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{}, c, 9)
 		if !errors.Is(err, ErrUnavailable) {
@@ -252,7 +253,7 @@ func TestAppendErrors(t *testing.T) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
 		}
 	}
-	// After refused records, others are taken.
+	// Rejected records do not prevent later ones from being accepted.
 	d := &device{answer: make(chan error, 1)}
 	if err := acc.Append(t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{Value: []byte("x")}, d, 0); err != nil {
 		t.Fatal(err)

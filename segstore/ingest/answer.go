@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// answer passes the journal's answers on to the waiters, in order. It ends when the sealer has
-// ended and all batches are answered, closeWait after the sealer at the latest.
+// answer is the completer goroutine. It passes the journal's responses to the waiters, in order. It exits
+// once the sealer has exited and all batches have completed, or closeWait after the sealer at the latest.
 func (c *collector) answer() {
 	defer c.acc.wg.Done()
 	timer := time.NewTimer(0)
@@ -36,8 +36,8 @@ func (c *collector) answer() {
 	c.eventsMu.Unlock()
 }
 
-// handleEvents handles the journal's events, and ends the wait for late groups. It returns the time
-// until the next check, and the number of batches without an answer.
+// handleEvents handles the journal's events and stops waiting for late groups. It returns the time until the
+// next check and the number of batches still in flight.
 func (c *collector) handleEvents() (wait time.Duration, unanswered int) {
 	c.eventsMu.Lock()
 	all := c.events
@@ -69,7 +69,7 @@ func (c *collector) handleEvents() (wait time.Duration, unanswered int) {
 	return c.endLateGroups(time.Now()), len(c.unanswered)
 }
 
-// answered passes the journal's answer on to a batch's waiters.
+// answered passes the journal's response to a batch's waiters.
 func (c *collector) answered(s *sent) {
 	err := journalCause(s.Err)
 	if err != nil && len(s.waiters) > 0 && !errors.Is(err, ErrFull) {
@@ -103,10 +103,10 @@ func (c *collector) flush() {
 	c.flushes = c.flushes[:0]
 }
 
-// releaseBatch releases the memory of an answered batch. mu is held.
+// releaseBatch releases the memory of a completed batch. c.mu must be held.
 func (c *collector) releaseBatch(s *sent) {
 	if _, ok := c.unanswered[s]; !ok {
-		return // failUnanswered has answered it meanwhile
+		return // already completed by failUnanswered
 	}
 	c.hold(s.partition, -s.bytes)
 	c.overdraft.add(-1, s.draws...)
@@ -122,7 +122,7 @@ func (c *collector) releaseBatch(s *sent) {
 	c.recycle(s)
 }
 
-// batchDone notes that a group waits for one batch less. mu is held.
+// batchDone records that a group has one batch fewer to wait for. c.mu must be held.
 func (c *collector) batchDone(g *group) {
 	if g.pending--; g.pending > 0 {
 		return
@@ -133,8 +133,8 @@ func (c *collector) batchDone(g *group) {
 	c.endGroup(g)
 }
 
-// endLateGroups ends the wait for groups that were submitted more than groupWaitMax ago. Their
-// unanswered batches are late from then on. It returns the time until the next check. mu is held.
+// endLateGroups stops waiting for groups that were submitted more than groupWaitMax ago, and marks their
+// in-flight batches as late. It returns the time until the next check. c.mu must be held.
 func (c *collector) endLateGroups(now time.Time) time.Duration {
 	for len(c.groups) > 0 {
 		g := c.groups[0]
@@ -154,7 +154,7 @@ func (c *collector) endLateGroups(now time.Time) time.Duration {
 	return idleWait
 }
 
-// recycle keeps the memory of an answered batch for another. mu is held.
+// recycle saves a completed batch's memory for reuse. c.mu must be held.
 func (c *collector) recycle(s *sent) {
 	if cap(s.Data) > batchDataKeep {
 		s.Data = nil
@@ -169,8 +169,8 @@ func (c *collector) recycle(s *sent) {
 	}
 }
 
-// failUnanswered answers the remaining batches with an error, because the gateway is stopping.
-// Later answers are ignored.
+// failUnanswered fails the remaining batches because the gateway is stopping. Any later responses are
+// ignored.
 func (c *collector) failUnanswered() {
 	c.mu.Lock()
 	all := slices.SortedFunc(maps.Keys(c.unanswered), func(a, b *sent) int { return cmp.Compare(a.number, b.number) })
@@ -181,12 +181,12 @@ func (c *collector) failUnanswered() {
 	clear(c.unanswered)
 	c.mu.Unlock()
 	for _, s := range all {
-		c.completeAll(s, -1, fmt.Errorf("%s: not confirmed before the gateway stopped: %w", s.partition.id, ErrUnavailable))
+		c.completeAll(s, -1, fmt.Errorf("%s: not acknowledged before the gateway stopped: %w", s.partition.id, ErrUnavailable))
 	}
 	c.flush()
 }
 
-// journalCause wraps the journal's errors in ErrUnavailable, except for errors of this package.
+// journalCause wraps a journal error in ErrUnavailable, unless it is already one of this package's errors.
 func journalCause(err error) error {
 	for _, known := range []error{nil, ErrFull, ErrTooLarge, ErrUnavailable, ErrUnknownPartition} {
 		if errors.Is(err, known) {

@@ -8,45 +8,47 @@ import (
 	"cistern/segstore"
 )
 
-// Budget sets the commit window of streams with commit_window = "auto", so that a store keeps to a daily write budget.
-// A nil Budget is no budget: the window is 0.
+// Budget sets the commit window of streams with commit_window = "auto" so that a store stays within a daily
+// write budget. A nil Budget imposes no limit, and the window is 0.
 //
-// It is a token bucket for all bytes that the store writes, also as a follower. Its content is the allowance. While
-// allowance is left, no commit waits. After that a commit waits until the budget has made up for the commits before it,
-// for the stream's commit_latency_max at most. So under a steady load either the writes stay within the budget, or the
-// window is at its maximum.
+// It is a token bucket covering all bytes that the store writes, including as a follower. The tokens in the
+// bucket are called the allowance. As long as there is allowance left, commits are not delayed. After that, a
+// commit waits until the budget has paid for the commits before it, up to the stream's max_commit_latency.
+// Under steady load, therefore, either the writes stay within the budget or the window is at its maximum.
 //
-// The allowance is stored in the padding of commits, so a restart does not renew it. Price: it does not grow while the
-// gateway is off. A load that is always above the budget leaves none for a burst.
+// The allowance is stored in the padding of commits, so a restart does not replenish it. The trade-off is
+// that it does not grow while the gateway is off. A load that always exceeds the budget leaves no allowance
+// for bursts.
 //
-// A rate.Limiter would not do: it can neither save and restore its tokens, nor limit its debt.
+// rate.Limiter is not suitable here, because it can neither save and restore its tokens nor cap its debt.
 type Budget struct {
 	store     *segstore.Store
-	perSecond float64 // bytes
+	perSecond float64 // refill rate, in bytes
 	capacity  float64 // bytes
 
 	mu      sync.Mutex
-	spent   float64   // bytes; above capacity, commits wait
-	saved   float64   // spent, as the store has it
+	spent   float64   // bytes; commits wait while this exceeds capacity
+	saved   float64   // value of spent last saved to the store
 	written int64     // Stats.BytesWritten at the last update
-	updated time.Time // of the last update
+	updated time.Time // time of the last update
 	waited  time.Time // when a commit last had to wait
 }
 
 const (
-	// allowanceDays is the capacity of the bucket, in daily budgets. With the default budget of a card of 16 GB, that is an
-	// hour of 1,000 commits a second.
+	// allowanceDays is the bucket's capacity, in daily budgets. With the default budget for a 16 GB SD card,
+	// it allows 1,000 commits per second for an hour.
 	allowanceDays = 4
 
-	budgetStep  = 10 * time.Millisecond // between updates
-	excessMax   = time.Minute           // writes beyond the allowance count up to the budget of this time
+	budgetStep  = 10 * time.Millisecond // minimum interval between updates
+	excessMax   = time.Minute           // debt beyond the allowance is capped at the budget for this duration
 	waitsRecent = time.Minute           // see Budget.Status
 
-	spentKey   = "budget/spent" // in the store's State: bytes, as a decimal number
-	spentSteps = 10_000         // spent is saved when it has changed by the capacity divided by this
+	spentKey   = "budget/spent" // key in the store's State; the value is a decimal number of bytes
+	spentSteps = 10_000         // spent is saved when it has changed by 1/spentSteps of the capacity
 )
 
-// NewBudget returns a budget of daily bytes, or nil if daily is 0. A new store has the whole allowance.
+// NewBudget returns a budget of daily bytes per day, or nil if daily is 0. A new store starts with the full
+// allowance.
 func NewBudget(store *segstore.Store, daily int64) *Budget {
 	if daily == 0 {
 		return nil
@@ -58,7 +60,8 @@ func NewBudget(store *segstore.Store, daily int64) *Budget {
 	}
 }
 
-// Status returns the bytes that may be written without waiting, and whether a commit had to wait in the last minute.
+// Status returns the number of bytes that can be written without waiting, and whether any commit had to wait
+// in the last minute.
 func (b *Budget) Status() (allowance int64, waits bool) {
 	if b == nil {
 		return 0, false
@@ -69,7 +72,7 @@ func (b *Budget) Status() (allowance int64, waits bool) {
 	return int64(max(b.capacity-b.spent, 0)), time.Since(b.waited) < waitsRecent
 }
 
-// window returns the commit window of a stream. latencyMax is its commit_latency_max.
+// window returns the commit window for a stream, given its max_commit_latency.
 func (b *Budget) window(latencyMax time.Duration) time.Duration {
 	if b == nil {
 		return 0
@@ -86,7 +89,7 @@ func (b *Budget) window(latencyMax time.Duration) time.Duration {
 	return time.Duration(min((b.spent-b.capacity)/b.perSecond*float64(time.Second), float64(latencyMax)))
 }
 
-// update adds the bytes that were written since the last update, and subtracts the budget of that time.
+// update charges the bytes written since the last update and credits the budget for the elapsed time.
 func (b *Budget) update() {
 	now, written := time.Now(), b.store.Stats().BytesWritten
 	b.spent += float64(written-b.written) - now.Sub(b.updated).Seconds()*b.perSecond

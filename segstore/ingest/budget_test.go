@@ -12,7 +12,8 @@ import (
 	"cistern/segstore/segment"
 )
 
-// logger is a device that waits for each confirmation, on a store with a budget. Each record is a commit of one page.
+// logger is a device that waits for each acknowledgment from a store with a budget. Each record is a one-page
+// commit.
 type logger struct {
 	t      *testing.T
 	store  *segstore.Store
@@ -36,7 +37,7 @@ func startLogger(t *testing.T, dir string, dailyPages int64, latencyMax time.Dur
 	return l
 }
 
-// upload publishes n records, and returns how long they waited for their confirmations.
+// upload publishes n records and returns how long they waited to be acknowledged.
 func (l *logger) upload(n int) (waited time.Duration) {
 	for range n {
 		time.Sleep(budgetStep)
@@ -52,7 +53,8 @@ func (l *logger) upload(n int) (waited time.Duration) {
 	return waited
 }
 
-// No confirmation waits while allowance is left, or without a budget. Then they wait until allowance has grown again.
+// Acknowledgments are not delayed without a budget or while there is allowance left. After that, they wait
+// until the allowance has been replenished.
 func TestConfirmationsWaitOnlyWithoutAllowance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const daily, latencyMax = 25, 50 * time.Millisecond
@@ -75,7 +77,7 @@ func TestConfirmationsWaitOnlyWithoutAllowance(t *testing.T) {
 	})
 }
 
-// Without allowance, commits wait as long as the budget needs, and not longer.
+// With no allowance left, commits wait as long as the budget requires and no longer.
 func TestSteadyLoadKeepsToTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const perCommit, records = 10 * time.Second, 50
@@ -88,7 +90,8 @@ func TestSteadyLoadKeepsToTheBudget(t *testing.T) {
 	})
 }
 
-// A crash does not renew the allowance. Writes that bypass the Accumulator use it too, such as those of a follower.
+// A crash does not replenish the allowance. Writes that bypass the Accumulator, such as a follower's, also
+// use it up.
 func TestAllowanceSurvivesACrash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const daily, pages = 100, 50

@@ -12,53 +12,55 @@ import (
 	"cistern/segstore/batch"
 )
 
-// collector moves the records of one lane into commits. append adds records to open batches. The
-// sealer puts the batches into a group when a commit is due. The answering goroutine confirms the records of each batch when
-// the Journal has answered it: see submit.go.
+// collector turns the records of one lane into commits. append adds records to open batches. When a commit is
+// due, the sealer goroutine gathers the batches into a group. The completer goroutine acknowledges the
+// records of each batch once the Journal has responded; see submit.go.
 //
-// The next group is sealed when the previous one was answered and the group-commit delay is over. If
-// CommitBytes are waiting, it is sealed while the previous one is still being written.
+// The next group is sealed when the previous one has completed and the group commit delay has elapsed. If
+// CommitBytes have accumulated, it is sealed while the previous one is still being written.
 type collector struct {
 	acc *Accumulator
 
-	// mu guards the fields of this block, and config, open, held and late of the collector's partitions. It is never held while a
-	// batch is compressed or a Completion is called. bytes and records are the sums over waiting, and held is at least
-	// bytes. The open batch of a partition is in waiting or in deferred. A batch that collect has taken belongs to its
-	// group until release.
+	// mu guards the fields in this block, as well as config, open, held and late in the collector's
+	// partitions. It is never held while compressing a batch or calling a Completion.
+	//
+	// bytes and records are totals over queued, and held is at least bytes. A partition's open batch is in
+	// either queued or deferred. Once collect has taken a batch, it belongs to its group until release.
 	mu          sync.Mutex
-	waiting     []*waitingBatch      // open and full batches, in order of their first record
-	deadline    time.Time            // the earliest end of a commit window of the waiting batches
-	bytes       int                  // in waiting
-	commitBytes int                  // the smallest CommitBytes of the waiting batches
-	records     int                  // in waiting
-	held        int                  // bytes in waiting and in batches without an answer
-	late        int                  // late batches of all partitions
+	waiting     []*waitingBatch      // open and full batches, ordered by their first record
+	deadline    time.Time            // when the first of their commit windows ends
+	bytes       int                  // total size of queued
+	commitBytes int                  // smallest CommitBytes among the queued batches
+	records     int                  // number of records in queued
+	held        int                  // bytes in queued and in-flight batches
+	late        int                  // number of late batches across all partitions
 	overdraft   overdraft            // the part of held that was added beyond the limit
-	outstanding int                  // unfinished groups
+	outstanding int                  // number of unfinished groups
 	delay       segstore.CommitDelay // counts records
-	room        chan struct{}        // closed when there may be room again
-	blocked     int                  // calls of append that wait for room
+	room        chan struct{}        // closed when buffer space may be available again
+	blocked     int                  // number of append calls waiting for space
 	stopped     bool
 	freeBatches []*waitingBatch
 	freeGroups  []*group
 	clocks      clocks
 
-	flushes []Completion // their Flush has to be called; only the answering goroutine uses it
+	flushes []Completion // completions that need a Flush; only used by the completer
 
 	wake   chan struct{} // wakes the sealer
-	sealed chan struct{} // closed when the sealer has ended
+	sealed chan struct{} // closed when the sealer has exited
 
 	journalState
 }
 
-// waitingBatch is a batch that collects records or waits for its commit, with the waiters for its records.
+// waitingBatch is a batch that is collecting records or waiting for its commit, along with the waiters for
+// those records.
 type waitingBatch struct {
 	partition     *partition
 	builder       *batch.Builder
-	codec         metadata.Codec // of the stream
-	hasWindow     bool           // its commit window is not 0
-	clock         clockMark      // of the first record
-	producer      batch.Producer // identifies the clock if it is not set, see clocks
+	codec         metadata.Codec // the stream's codec
+	hasWindow     bool           // its commit window is nonzero
+	clock         clockMark      // clock of the first record
+	producer      batch.Producer // identifies the clock if it is unset; see clocks
 	acks          metadata.Acks
 	waiters       []waiter
 	draws         []*draw
@@ -71,20 +73,20 @@ type waiter struct {
 	seq uint64
 }
 
-// group has the batches of one commit.
+// group holds the batches of one commit.
 type group struct {
 	batches   []*waitingBatch
 	records   int
 	submitted time.Time
 	sent      []*sent
-	pending   int // batches that the group still waits for
+	pending   int // number of batches the group is still waiting for
 }
 
 const (
-	freeBatchesMax  = 64       // batches that are kept for reuse
+	freeBatchesMax  = 64       // batches kept for reuse
 	batchDataKeep   = 64 << 10 // larger buffers of finished batches are not reused
 	waitersKeep     = 4096     // larger lists of waiters are not reused
-	groupBatchesMax = 1024     // batches of one group
+	groupBatchesMax = 1024     // batches per group
 )
 
 func newCollector(a *Accumulator) *collector {
@@ -147,8 +149,8 @@ func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	return nil
 }
 
-// awaitRoom waits until there is room for another record of p. mu is held;
-// awaitRoom releases it while it waits.
+// awaitRoom waits until there is buffer space for another record for p. c.mu must be held, and is released
+// while waiting.
 func (c *collector) awaitRoom(ctx context.Context, p *partition) error {
 	var tooLong <-chan time.Time
 	for c.held >= c.limit(p) && !c.stopped {
@@ -162,7 +164,7 @@ func (c *collector) awaitRoom(ctx context.Context, p *partition) error {
 		select {
 		case <-room:
 		case <-tooLong:
-			err = fmt.Errorf("%s: too many records wait for their leader: %w", p.id, ErrUnavailable)
+			err = fmt.Errorf("%s: too many records are waiting for their leader: %w", p.id, ErrUnavailable)
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
@@ -178,9 +180,10 @@ func (c *collector) awaitRoom(ctx context.Context, p *partition) error {
 	return nil
 }
 
-// limit returns how many bytes may be in memory when a record of p is added. Partitions with late
-// batches may fill only half of the memory. The other half is reserved for other partitions. But a burst can fill
-// it before its partition turns out to be stuck, so a partition that holds little may exceed the limit. mu is held.
+// limit returns how many bytes may be in memory when a record is added to p. Partitions with late batches may
+// use only half of the memory, which reserves the other half for the rest. A burst can still fill all of it
+// before its partition turns out to be stuck, so a partition that holds little is allowed to exceed the
+// limit. c.mu must be held.
 func (c *collector) limit(p *partition) int {
 	switch {
 	case p.late > 0:
@@ -191,19 +194,19 @@ func (c *collector) limit(p *partition) int {
 	return c.acc.pendingMax
 }
 
-// hold adds bytes, which may be negative, to the memory that p holds. mu is held.
+// hold adds bytes, which may be negative, to the memory held by p. c.mu must be held.
 func (c *collector) hold(p *partition, bytes int) {
 	c.held += bytes
 	p.held += bytes
 }
 
-// addLate adds n, which may be negative, to the late batches of p. mu is held.
+// addLate adds n, which may be negative, to p's count of late batches. c.mu must be held.
 func (c *collector) addLate(p *partition, n int) {
 	c.late += n
 	p.late += n
 }
 
-// begin opens a new batch for p, for records with this clock mark. mu is held.
+// begin opens a new batch in p for records with the given clock mark. c.mu must be held.
 func (c *collector) begin(p *partition, clock clockMark) error {
 	if err := c.acc.refreshConfig(p); err != nil {
 		return err
@@ -231,7 +234,7 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 	return nil
 }
 
-// enqueue adds a batch to those of the next group. mu is held.
+// enqueue queues a batch for the next group. c.mu must be held.
 func (c *collector) enqueue(b *waitingBatch, window time.Duration) {
 	b.hasWindow = window > 0
 	deadline := time.Now().Add(window)
@@ -247,7 +250,8 @@ func (c *collector) enqueue(b *waitingBatch, window time.Duration) {
 	c.records += len(b.waiters)
 }
 
-// undo removes the batch that begin opened, if the record was too large for it. mu is held.
+// undo removes the batch that begin just opened if the record turned out to be too large for it. c.mu must be
+// held.
 func (c *collector) undo(p *partition) {
 	if p.open.builder.Count() == 0 {
 		c.resume(p.open)
@@ -257,7 +261,7 @@ func (c *collector) undo(p *partition) {
 	}
 }
 
-// window returns the commit window of a new batch of p. mu is held.
+// window returns the commit window for a new batch in p. c.mu must be held.
 func (c *collector) window(p *partition) time.Duration {
 	if p.config.CommitWindow == metadata.WindowAuto {
 		return c.acc.cfg.Budget.window(p.config.CommitLatencyMax)
@@ -265,7 +269,7 @@ func (c *collector) window(p *partition) time.Duration {
 	return p.config.CommitWindow
 }
 
-// release keeps the memory of a batch for another. mu is held.
+// release saves a batch's memory for reuse. c.mu must be held.
 func (c *collector) release(b *waitingBatch) {
 	b.builder.Reset()
 	clear(b.waiters)

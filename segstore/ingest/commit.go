@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// seal builds groups when they are due and submits them, until the collector is stopped.
+// seal is the sealer goroutine. It builds and submits groups as they become due, until the collector is
+// stopped.
 func (c *collector) seal() {
 	defer c.acc.wg.Done()
 	defer close(c.sealed)
@@ -27,10 +28,11 @@ func (c *collector) seal() {
 	}
 }
 
-// idleWait is a wait that only a signal ends.
+// idleWait means to wait indefinitely for a signal.
 const idleWait = time.Duration(math.MaxInt64)
 
-// after sets a timer, and returns its channel. For idleWait it returns nil, which saves setting a timer for each commit.
+// after arms timer and returns its channel. For idleWait it returns nil, which avoids arming a timer for
+// every commit.
 func after(timer *time.Timer, wait time.Duration) <-chan time.Time {
 	if wait == idleWait {
 		return nil
@@ -39,8 +41,8 @@ func after(timer *time.Timer, wait time.Duration) <-chan time.Time {
 	return timer.C
 }
 
-// due returns the group to build now. If none is due, it returns the time until the next check. stop is
-// true if the collector is stopped and all groups are finished.
+// due returns the group to build now or, if none is due, the time until the next check. stop is true once the
+// collector is stopped and all groups have finished.
 func (c *collector) due() (g *group, wait time.Duration, stop bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -61,7 +63,7 @@ func (c *collector) due() (g *group, wait time.Duration, stop bool) {
 	return c.collect(), 0, false
 }
 
-// collect moves waiting batches into a group, in order, up to its limit. mu is held.
+// collect moves up to groupBatchesMax queued batches into a group, in order. c.mu must be held.
 func (c *collector) collect() *group {
 	var g *group
 	if n := len(c.freeGroups); n > 0 {
@@ -85,7 +87,7 @@ func (c *collector) collect() *group {
 	return g
 }
 
-// notifyRoom wakes the appends that wait for room. mu is held.
+// notifyRoom wakes the appends that are waiting for buffer space. c.mu must be held.
 func (c *collector) notifyRoom() {
 	if c.blocked > 0 {
 		close(c.room)

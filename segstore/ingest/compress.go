@@ -6,11 +6,12 @@ import (
 	"cistern/segstore/segment"
 )
 
-// tinyBytes is the size up to which a batch is never compressed here. That is a single reading, of which a codec saves a tenth.
+// tinyBytes is the size up to which a batch is never compressed here. It corresponds to a single reading,
+// which compression would shrink by only a tenth.
 const tinyBytes = batch.HeaderLen + 384
 
-// A commit of up to thoroughBytes that waits for a commit window has the time for a better gzip level. That makes a
-// backlog of such batches 14 % smaller, and repacking can't compress them any further.
+// A commit of up to thoroughBytes that has to wait for a commit window anyway can afford a higher gzip level.
+// This makes a backlog of such batches 14% smaller, and repacking cannot compress them any further.
 const (
 	thoroughBytes = 64 << 10
 	thoroughLevel = 6
@@ -18,10 +19,11 @@ const (
 
 // build encodes the batches of a group into c.building.
 //
-// A commit takes whole pages, so compressing a small batch often saves nothing in the journal. It does harm later:
-// repacking compresses many batches together, and those that were compressed one by one take up to four times the space.
-// So the small batches stay uncompressed if all of them fit into the commit's last page. Otherwise they are
-// compressed, since fewer pages mean less flash wear. The drain compresses what it sends in any case.
+// A commit occupies whole pages, so compressing a small batch often saves nothing in the journal. It also
+// hurts later: repacking compresses many batches together, and batches that were compressed individually take
+// up to four times as much space. Small batches therefore stay uncompressed if they all fit in the commit's
+// last page. Otherwise they are compressed, since fewer pages mean less flash wear. The drain compresses what
+// it sends either way.
 func (c *collector) build(g *group) {
 	level := gzipLevel(g)
 	large, small := int64(segment.CommitHeaderLen), int64(0) // bytes in the commit
@@ -44,7 +46,7 @@ func (c *collector) build(g *group) {
 	}
 }
 
-// gzipLevel returns the level for the batches of a group; 0 is the fastest.
+// gzipLevel returns the compression level for the batches of a group. 0 is the fastest.
 func gzipLevel(g *group) int {
 	bytes := 0
 	for _, b := range g.batches {
@@ -55,11 +57,11 @@ func gzipLevel(g *group) int {
 	return thoroughLevel
 }
 
-// encode sets the data or the error of s, and returns the size of the data.
+// encode sets either s.Data or s.Err, and returns the size of the data.
 func (c *collector) encode(s *sent, b *waitingBatch, codec metadata.Codec, level int) int {
 	b.builder.SetCodec(codec, level)
 	if s.Data, s.Err = b.builder.AppendTo(s.Data[:0], b.producer); s.Err != nil {
-		c.acc.cfg.Logger.Error("batch can't be built", "partition", b.partition.id, "error", s.Err)
+		c.acc.cfg.Logger.Error("failed to build a batch", "partition", b.partition.id, "error", s.Err)
 	}
 	return len(s.Data)
 }

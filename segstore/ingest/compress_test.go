@@ -13,7 +13,7 @@ import (
 func TestBatchesAreCompressedToSavePages(t *testing.T) {
 	for _, test := range []struct {
 		name       string
-		readings   []int // of each partition, in one commit
+		readings   []int // readings per partition, in one commit
 		compressed []bool
 	}{
 		{"a few readings", []int{5}, []bool{false}},
@@ -21,8 +21,8 @@ func TestBatchesAreCompressedToSavePages(t *testing.T) {
 		{"more than a page", []int{30}, []bool{true}},
 		{"partitions that share a page", []int{10, 10, 3}, []bool{false, false, false}},
 		{"partitions that would take two pages", []int{15, 15, 1}, []bool{true, true, false}},
-		{"room behind a large batch", []int{5, 50, 5}, []bool{false, true, false}},
-		{"no room behind a large batch", []int{13, 50, 13}, []bool{true, true, true}},
+		{"space after a large batch", []int{5, 50, 5}, []bool{false, true, false}},
+		{"no space after a large batch", []int{13, 50, 13}, []bool{true, true, true}},
 	} {
 		for _, codec := range []metadata.Codec{metadata.CodecGzip, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
 			t.Run(fmt.Sprint(test.name, "/", codec), func(t *testing.T) {
@@ -61,7 +61,8 @@ func TestGzipLevel(t *testing.T) {
 	}
 }
 
-// commitReadings stores a batch of readings of about 150 bytes in each partition, in one commit, and returns their codecs.
+// commitReadings stores a batch of roughly 150-byte readings in each partition, in one commit, and returns
+// the batches' codecs.
 func commitReadings(t *testing.T, codec metadata.Codec, readings []int) (codecs []metadata.Codec) {
 	t.Helper()
 	c := stream("a", int32(len(readings)), time.Second)

@@ -7,7 +7,8 @@ import (
 	"cistern/segstore"
 )
 
-// direct is the Journal for logs that belong to no site, such as that of refused messages. It writes to the store.
+// direct is the Journal for logs that do not belong to a site, such as the log of rejected messages. It
+// writes straight to the store.
 type direct struct{ *segstore.Store }
 
 func (d direct) IsLocal() bool { return true }
@@ -21,7 +22,7 @@ func (d direct) Submit(batches []*Batch) {
 	for _, b := range batches {
 		g.Entries = append(g.Entries, segstore.Entry{Log: d.Log(b.Partition), Batch: b.Data})
 	}
-	batches = slices.Clone(batches) // the caller reuses the list
+	batches = slices.Clone(batches) // the caller reuses the slice
 	g.Done = func(g *segstore.Group) {
 		for i, b := range batches {
 			b.BaseOffset, b.Err = g.Entries[i].BaseOffset, cause(g.Entries[i].Err)
@@ -31,7 +32,9 @@ func (d direct) Submit(batches []*Batch) {
 	d.Store.Submit(g)
 }
 
-// CheckLog implements Journal.CheckWritable for a partition that has only this log.
+// CheckLog implements Journal.CheckWritable for a partition whose only replica is log. It returns
+// [ErrUnknownPartition] if log is nil, [ErrFull] if there is no space, and [ErrUnavailable] if the log's lane
+// has failed.
 func CheckLog(log *segstore.Log) error {
 	switch {
 	case log == nil:

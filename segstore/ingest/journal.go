@@ -2,26 +2,26 @@ package ingest
 
 import "cistern/gossip/metadata"
 
-// Journal takes finished batches to the leaders of their partitions. forward.Forwarder implements it. None of its
-// methods blocks.
+// Journal delivers finished batches to their partition leaders. It is implemented by forward.Forwarder. None
+// of its methods may block.
 type Journal interface {
-	// IsLocal reports whether all leaders are on this gateway, for good. Then no batch is ever late, and Append waits for
-	// room without a time limit.
+	// IsLocal reports whether all leaders are permanently on this gateway. If so, no batch is ever late, and
+	// Append waits for buffer space without a timeout.
 	IsLocal() bool
 
-	// Stream returns the site's settings of a stream.
+	// Stream returns the site's configuration for a stream.
 	Stream(name string) (metadata.StreamConfig, bool)
 
-	// CheckWritable returns an error (ErrFull, ErrUnavailable) if a partition takes no records now.
-	// This may have changed when the batch is submitted.
+	// CheckWritable returns an error (ErrFull or ErrUnavailable) if a partition is not currently accepting
+	// records. That may have changed by the time the batch is submitted.
 	CheckWritable(p metadata.PartitionID) error
 
-	// LeaderID returns the number of the gateway that leads a partition now. Batches for the same
+	// LeaderID returns the node ID of the gateway that currently leads a partition. Batches for the same
 	// leader are submitted together.
 	LeaderID(p metadata.PartitionID) int32
 
-	// Submit takes batches that were collected together. Each is answered by exactly one call of
-	// Done. Batches of one partition are submitted and answered in order.
+	// Submit accepts batches that were collected together, and calls each one's Done exactly once. The
+	// batches of a partition are submitted and completed in order.
 	Submit(batches []*Batch)
 }
 
@@ -30,19 +30,19 @@ type Batch struct {
 	Partition metadata.PartitionID
 	Acks      metadata.Acks
 	Records   int
-	// Data is the encoded batch. The journal writes producer id and sequence into it. The producer
-	// epoch of a batch.ClockID must not change.
+	// Data is the encoded batch. The journal writes the producer ID and sequence number into it, but must not
+	// change the producer epoch of a batch.ClockID.
 	//
-	// After Done the buffer is used for another batch. To keep it, set Data to nil before.
+	// The buffer is reused for another batch after Done. To retain it, set Data to nil before calling Done.
 	Data []byte
 
-	// Done is called with BaseOffset or Err set, from any goroutine. BaseOffset is -1 if it is not
-	// known here.
+	// Done may be called from any goroutine, with BaseOffset or Err set. BaseOffset is -1 if it is not known
+	// on this gateway.
 	Done func(*Batch)
 
 	BaseOffset int64
 	Err        error
 
 	withdrawable []withdrawable
-	withdrawn    int // their number with isWithdrawn
+	withdrawn    int // how many of them have been withdrawn
 }

@@ -15,15 +15,15 @@ import (
 	"cistern/segstore/batch"
 )
 
-// fakeJournal is a Journal whose batches are answered by the test.
+// fakeJournal is a Journal whose batches are completed by the test.
 type fakeJournal struct {
 	isLocal       bool
 	mu            sync.Mutex
 	streams       map[string]metadata.StreamConfig
-	err           error          // of CheckWritable
-	batches       []*Batch       // without an answer
-	answersAtOnce map[int32]bool // partitions whose batches are answered at once
-	next          int64          // offset of the next batch that is answered at once
+	err           error          // returned by CheckWritable
+	batches       []*Batch       // awaiting a response
+	answersAtOnce map[int32]bool // partitions whose batches complete immediately
+	next          int64          // offset of the next batch that completes immediately
 }
 
 func newFakeJournal(streams ...metadata.StreamConfig) *fakeJournal {
@@ -67,7 +67,7 @@ func (j *fakeJournal) Submit(batches []*Batch) {
 	}
 }
 
-// take returns the batches without an answer, and removes them.
+// take removes and returns the batches that are awaiting a response.
 func (j *fakeJournal) take() []*Batch {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -82,7 +82,7 @@ func (j *fakeJournal) setConfig(c metadata.StreamConfig) {
 	j.streams[c.Name] = c
 }
 
-// answers is a Completion that records all answers.
+// answers is a Completion that records all responses.
 type answers struct {
 	mu      sync.Mutex
 	seqs    []uint64
@@ -102,7 +102,7 @@ func (a *answers) Flush() { a.mu.Lock(); a.flushes++; a.mu.Unlock() }
 
 func (a *answers) count() int { a.mu.Lock(); defer a.mu.Unlock(); return len(a.seqs) }
 
-// inBubble runs a test on an Accumulator with a Journal, with a simulated clock.
+// inBubble runs a test against an Accumulator with a fake Journal, in simulated time.
 func inBubble(t *testing.T, cfg Config, j *fakeJournal, test func(t *testing.T, acc *Accumulator)) {
 	s := openStore(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -139,7 +139,7 @@ func TestJournalAnswersEachBatch(t *testing.T) {
 		synctest.Wait()
 		all := j.take()
 		if len(all) != 2 || all[0].Records != 10 || c.count() != 0 {
-			t.Fatalf("%d batches, %d answers; want 2 with 10 records each, 0", len(all), c.count())
+			t.Fatalf("%d batches, %d responses; want 2 with 10 records each, 0", len(all), c.count())
 		}
 		if h, err := batch.Verify(all[0].Data); err != nil || h.Count != 10 || h.Producer != batch.NoProducer {
 			t.Fatalf("got header %+v, %v; want 10 records, no producer", h, err)
@@ -157,12 +157,12 @@ func TestJournalAnswersEachBatch(t *testing.T) {
 			t.Errorf("offsets %v, want -1 for all", c.offsets[10:])
 		}
 		if u := acc.collector("normal"); u.held != 0 || u.outstanding != 0 || len(u.unanswered) != 0 {
-			t.Errorf("after all answers: %d bytes, %d groups, %d batches; want 0", u.held, u.outstanding, len(u.unanswered))
+			t.Errorf("after all responses: %d bytes, %d groups, %d batches; want 0", u.held, u.outstanding, len(u.unanswered))
 		}
 	})
 }
 
-// A partition gets no answers. It delays the others of its lane only once, by groupWaitMax.
+// A partition that gets no responses delays the others in its lane only once, by groupWaitMax.
 func TestUnansweredPartitionDelaysOthersOnce(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
 	j.answersAtOnce[1] = true
@@ -186,15 +186,16 @@ func TestUnansweredPartitionDelaysOthersOnce(t *testing.T) {
 		}
 		synctest.Wait()
 		if silent.count() != 100 || !slices.IsSorted(silent.seqs) {
-			t.Errorf("answers of the silent partition: %v, want 100 in order", silent.seqs)
+			t.Errorf("responses for the unresponsive partition: %v, want 100 in order", silent.seqs)
 		}
 		if u := acc.collector("normal"); u.held != 0 || acc.partitions[metadata.PartitionID{Stream: "a"}].late != 0 {
-			t.Errorf("after all answers: %d bytes, want 0", u.held)
+			t.Errorf("after all responses: %d bytes, want 0", u.held)
 		}
 	})
 }
 
-// Behind lateMax late batches, records share a batch until there is an answer, or until deferMax is over.
+// Once a partition has lateMax late batches, records share a batch until a response arrives or deferMax
+// elapses.
 func TestLatePartitionGetsFewBatches(t *testing.T) {
 	j := newFakeJournal(stream("a", 1, 0))
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
@@ -223,12 +224,12 @@ func TestLatePartitionGetsFewBatches(t *testing.T) {
 		}
 		synctest.Wait()
 		if c.count() != int(seq) || !slices.IsSorted(c.seqs) {
-			t.Errorf("answers: %v, want %d in order", c.seqs, seq)
+			t.Errorf("responses: %v, want %d in order", c.seqs, seq)
 		}
 	})
 }
 
-// While a leader is unreachable, its records wait in memory. When the memory is full, Append fails after
+// While a leader is unreachable, its records wait in memory. Once the memory is full, Append fails after
 // roomWaitMax.
 func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
@@ -245,15 +246,15 @@ func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 			}
 		}
 		if took := time.Since(began); took != roomWaitMax {
-			t.Errorf("refused after %s, want %s", took, roomWaitMax)
+			t.Errorf("rejected after %s, want %s", took, roomWaitMax)
 		}
-		put(t, acc, 1, 0, nil) // the other partition still takes records
+		put(t, acc, 1, 0, nil) // the other partition still accepts records
 		for _, b := range j.take() {
 			b.Done(b)
 		}
 		synctest.Wait()
 		if uint64(c.count()) != n-1 || !slices.IsSorted(c.seqs) {
-			t.Errorf("%d answers, want %d in order", c.count(), n-1)
+			t.Errorf("%d responses, want %d in order", c.count(), n-1)
 		}
 		put(t, acc, 0, n, c)
 		time.Sleep(time.Millisecond)
@@ -264,7 +265,8 @@ func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 	})
 }
 
-// A burst fills all memory before its partition turns out to be stuck. Other partitions wait only until that is known.
+// A burst fills all memory before its partition turns out to be stuck. Other partitions wait only until that
+// is detected.
 func TestBurstToStuckPartition(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
 	j.answersAtOnce[1] = true
@@ -283,7 +285,7 @@ func TestBurstToStuckPartition(t *testing.T) {
 	})
 }
 
-// A partition with late answers can fill half of the memory only.
+// A partition with late batches can only fill half of the memory.
 func TestMemoryOfLatePartition(t *testing.T) {
 	cfg := stream("a", 2, 0)
 	j := newFakeJournal(cfg)
@@ -306,12 +308,12 @@ func TestMemoryOfLatePartition(t *testing.T) {
 		put(t, acc, 1, 0, c)
 		synctest.Wait()
 		if c.count() != 1 {
-			t.Error("no answer for the other partition")
+			t.Error("no response for the other partition")
 		}
 	})
 }
 
-// Records of a stream with acks = 0 are confirmed when the journal has taken their batch.
+// Records in a stream with acks = 0 are acknowledged as soon as their batch is submitted to the journal.
 func TestAcksNone(t *testing.T) {
 	cfg := stream("a", 1, 0)
 	cfg.Acks = metadata.AcksNone
@@ -321,7 +323,7 @@ func TestAcksNone(t *testing.T) {
 		put(t, acc, 0, 7, c)
 		synctest.Wait()
 		if c.count() != 1 || c.errs[0] != nil || c.offsets[0] != -1 {
-			t.Fatalf("offsets %v, errors %v; want one answer with offset -1", c.offsets, c.errs)
+			t.Fatalf("offsets %v, errors %v; want one response with offset -1", c.offsets, c.errs)
 		}
 		for _, b := range j.take() {
 			b.BaseOffset, b.Err = -1, errors.New("the leader is unreachable")
@@ -329,13 +331,13 @@ func TestAcksNone(t *testing.T) {
 		}
 		synctest.Wait()
 		if c.count() != 1 || acc.held(cfg.Lane+"/0") != 0 {
-			t.Errorf("%d answers, %d bytes in memory; want 1, 0", c.count(), acc.held(cfg.Lane+"/0"))
+			t.Errorf("%d responses, %d bytes in memory; want 1, 0", c.count(), acc.held(cfg.Lane+"/0"))
 		}
 	})
 }
 
-// Imported records, and all at a local journal, wait for their commit with acks = 0 too. Otherwise an import would skip
-// records that a full card has refused.
+// Imported records, and all records sent to a local journal, wait for their commit even with acks = 0.
+// Otherwise an import would skip records that were rejected because the disk was full.
 func TestAcksNoneThatWait(t *testing.T) {
 	cfg := stream("a", 1, 0)
 	cfg.Acks = metadata.AcksNone
@@ -360,7 +362,7 @@ func TestAcksNoneThatWait(t *testing.T) {
 	}
 }
 
-// Changed settings of a stream, and errors of CheckWritable, apply from the next batch on.
+// Changes to a stream's configuration, and errors from CheckWritable, take effect with the next batch.
 func TestSettingsOfEachBatch(t *testing.T) {
 	cfg := stream("a", 1, 0)
 	j := newFakeJournal(cfg)
@@ -380,7 +382,7 @@ func TestSettingsOfEachBatch(t *testing.T) {
 		put(t, acc, 0, 2, c)
 		synctest.Wait()
 		if got := acc.partitions[metadata.PartitionID{Stream: "a"}].config; got != cfg || c.count() != 3 {
-			t.Errorf("settings %+v, %d answers; want %+v, 3", got, c.count(), cfg)
+			t.Errorf("config %+v, %d responses; want %+v, 3", got, c.count(), cfg)
 		}
 		j.mu.Lock()
 		j.err = ErrFull
@@ -391,7 +393,7 @@ func TestSettingsOfEachBatch(t *testing.T) {
 	})
 }
 
-// Without answers of the journal, Close ends after closeWait and fails the records.
+// If the journal does not respond, Close returns after closeWait and fails the records.
 func TestCloseWithoutAnswers(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, time.Minute))
 	c := &answers{}
@@ -406,7 +408,7 @@ func TestCloseWithoutAnswers(t *testing.T) {
 			t.Errorf("Close took %s, want at most %s", took, 2*closeWait)
 		}
 		if c.count() != 10 || !errors.Is(c.errs[9], ErrUnavailable) || !slices.IsSorted(c.seqs) {
-			t.Errorf("answers %v, errors %v; want 10 in order, ErrUnavailable", c.seqs, c.errs)
+			t.Errorf("responses %v, errors %v; want 10 in order, ErrUnavailable", c.seqs, c.errs)
 		}
 		late = j.take()
 		for _, b := range late {
@@ -415,11 +417,12 @@ func TestCloseWithoutAnswers(t *testing.T) {
 		synctest.Wait()
 	})
 	if c.count() != 10 || len(late) != 1 {
-		t.Errorf("%d answers, %d late batches; want 10, 1", c.count(), len(late))
+		t.Errorf("%d responses, %d late batches; want 10, 1", c.count(), len(late))
 	}
 }
 
-// Clients of one user keep the memory at its limit. The records of 50 devices don't wait, and need little more memory.
+// One user's clients keep the memory at its limit. Records from 50 other devices do not have to wait, and
+// need little extra memory.
 func TestGreedySenderWaitsAlone(t *testing.T) {
 	j := newFakeJournal(stream("a", 1, 0))
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
@@ -429,7 +432,7 @@ func TestGreedySenderWaitsAlone(t *testing.T) {
 			sender := &Sender{noWait, quota.Holder{User: user}, client}
 			return acc.Append(sender, metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 1000)}, nil, 0)
 		}
-		for range 2 { // the overdraft ends with the answers
+		for range 2 { // the responses clear the overdraft
 			for n := range 5000 {
 				_ = offer("greedy", fmt.Sprint(n%100))
 			}

@@ -8,15 +8,15 @@ import (
 	"cistern/segstore/batch"
 )
 
-// clockSlack is how far a clock that is not set may deviate from the time since boot. A larger
-// deviation means that the clock was changed: later records have another clock mark. The times of
-// one clock are corrected together.
+// clockSlack is how far an unset clock may drift from the time since boot. A larger deviation means that the
+// clock was changed, so later records get a different clock mark. All timestamps from one clock are corrected
+// together.
 const clockSlack = 100 * time.Millisecond
 
-// clockMark identifies the clock that gave a record its time. All records of a batch have the same mark.
+// clockMark identifies the clock that timestamped a record. All records in a batch have the same mark.
 type clockMark struct {
 	unset      bool
-	timeAtBoot int64 // the time that the clock showed at the boot, in ms since 1970
+	timeAtBoot int64 // what the clock would have read at boot, in Unix ms
 }
 
 // markOf returns the clock mark in a record's headers.
@@ -32,7 +32,8 @@ func markOf(r *batch.Record) (m clockMark) {
 	return clockMark{unset: true, timeAtBoot: r.Timestamp - monotonic}
 }
 
-// differs reports whether m and n are of different clocks, so that their records can't share a batch.
+// differs reports whether m and n come from different clocks, in which case their records cannot share a
+// batch.
 func (m clockMark) differs(n clockMark) bool {
 	if m == n {
 		return false
@@ -42,11 +43,11 @@ func (m clockMark) differs(n clockMark) bool {
 	return m.unset != n.unset || d > slack || d < -slack
 }
 
-// clocks gives a number to each clock that is not set. The header of a batch has the number of its
-// clock, so that the drain can correct the times without decompressing the batch: see batch.ClockID.
+// clocks assigns a number to each unset clock. A batch's header carries the number of its clock, which lets
+// the drain correct the timestamps without decompressing the batch; see batch.ClockID.
 type clocks struct {
-	producer int64 // random; the same for all numbers of this process
-	number   int16 // of last; negative when the numbers are used up
+	producer int64 // random; shared by all clock numbers of this process
+	number   int16 // number assigned to last; negative once the numbers are exhausted
 	last     clockMark
 }
 
@@ -56,7 +57,7 @@ func newClocks() clocks {
 	return clocks{producer: -2 - int64(binary.BigEndian.Uint64(b[:])>>2)}
 }
 
-// batchProducer returns the producer fields of a batch whose first record has mark m.
+// batchProducer returns the producer fields for a batch whose first record has mark m.
 func (c *clocks) batchProducer(m clockMark) batch.Producer {
 	if !m.unset {
 		return batch.NoProducer
@@ -64,7 +65,7 @@ func (c *clocks) batchProducer(m clockMark) batch.Producer {
 	if c.number == 0 || m.differs(c.last) {
 		c.last = m
 		if c.number >= 0 {
-			c.number++ // becomes negative after the highest number
+			c.number++ // wraps to negative after the highest number
 		}
 	}
 	return batch.Producer{ID: c.producer, Epoch: c.number, Sequence: -1}

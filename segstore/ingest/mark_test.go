@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Records with times of different clocks get different batches, and keep their order. If the clock was
-// not set, the batch has its number.
+// Records timestamped by different clocks go into different batches and stay in order. If the clock was
+// unset, the batch carries its number.
 func TestBatchesByClock(t *testing.T) {
 	const hour = 3_600_000
 	record := func(monotonic, wall int64, boot string) batch.Record {
@@ -26,7 +26,7 @@ func TestBatchesByClock(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		records []batch.Record
-		want    []string // records and clock of each batch
+		want    []string // record count and clock of each batch
 	}{
 		"clock set": {[]batch.Record{record(0, 5, ""), record(0, 6, ""), record(0, 7, "")}, []string{"3"}},
 		"clock not set": {[]batch.Record{record(1000, 5000, "b"), record(1100, 5100, "b"), record(1200, 5199, "b")},
@@ -46,7 +46,7 @@ func TestBatchesByClock(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				// One long commit window, so that batches end at another clock only.
+				// Use one long commit window, so that only a change of clock ends a batch.
 				s := openStore(t, uncompressed(stream("a", 1, time.Minute)))
 				acc := New(Config{Store: s})
 				p := metadata.PartitionID{Stream: "a"}
@@ -69,7 +69,7 @@ func TestBatchesByClock(t *testing.T) {
 	}
 }
 
-// marksOf returns the number of records and the clock of each batch. It checks that the records are in order.
+// marksOf returns the record count and clock of each batch, and checks that the records are in order.
 func marksOf(t *testing.T, batches []byte) (marks []string) {
 	t.Helper()
 	n := 0
@@ -100,8 +100,8 @@ func marksOf(t *testing.T, batches []byte) (marks []string) {
 	return marks
 }
 
-// Each clock of a process has its own number, until the numbers are used up. Each process has its own
-// producer id.
+// Each clock in a process has its own number until the numbers are exhausted. Each process has its own
+// producer ID.
 func TestClockNumbers(t *testing.T) {
 	c := newClocks()
 	if c.producer >= -1 || newClocks().producer == c.producer {

@@ -7,35 +7,35 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Sender is a context for Append that names the client. A client that sends more than flash can take keeps the memory for
-// records at its limit. So each Sender may exceed that limit by a little. Then only the greedy client waits, or loses QoS 0
-// messages.
+// Sender is a context for Append that identifies the client. A client that sends faster than the disk can
+// write keeps the record buffer at its limit. Each Sender is therefore allowed to exceed that limit slightly,
+// so that only the greedy client waits or loses QoS 0 messages.
 type Sender struct {
 	context.Context
 	Holder quota.Holder
 	Client string
 }
 
-// Bytes by which records may exceed the limit of a collector.
+// How many bytes of records may exceed a collector's limit.
 const (
 	clientOverdraft = 32 << 10
 	holderOverdraft = 256 << 10
 	overdraftMax    = 512 << 10
 
-	recordOverhead = 64 // besides its key, value and headers
+	recordOverhead = 64 // in addition to a record's key, value and headers
 )
 
-// overdraft has the bytes beyond the limit, by their senders. Senders without any have no entry.
+// overdraft tracks the bytes beyond the limit, by account. Accounts with none have no entry.
 type overdraft map[account]int
 
-// account is a client, a holder with all its clients, or all holders.
+// account identifies a client, a principal with all its clients, or all principals together.
 type account struct {
 	limit  int
 	holder quota.Holder
 	client string
 }
 
-// draw is a record beyond the limit.
+// draw is the charge for one record that was accepted beyond the limit.
 type draw struct {
 	accounts [3]account
 	bytes    int
@@ -60,7 +60,7 @@ func (o overdraft) drawFor(ctx context.Context, r *batch.Record) *draw {
 	return &d
 }
 
-// add adds draws with the sign 1, and removes them with -1.
+// add charges draws if sign is 1, and refunds them if it is -1.
 func (o overdraft) add(sign int, draws ...*draw) {
 	for _, d := range draws {
 		for _, x := range d.accounts {

@@ -9,66 +9,67 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// On a site of several gateways the batches of a group go to different leaders, and each is
-// answered when its leader has answered. A slow or unreachable leader must not delay the other
-// batches of the lane. Two rules prevent that:
+// In a site with several gateways, the batches of a group go to different leaders, and each completes when
+// its own leader responds. A slow or unreachable leader must not delay the lane's other batches. Two rules
+// ensure this:
 //
-//   - A group waits at most groupWaitMax for the answers to its batches. After that its unanswered
-//     batches are late: no group waits for them, nor for later batches of the same partitions.
-//   - A batch counts against the memory limit until its Done is called. Partitions with late batches
-//     may fill only half of the memory.
+//   - A group waits at most groupWaitMax for responses. After that, its in-flight batches are late: no group
+//     waits for them, or for later batches in the same partitions.
+//   - A batch counts against the memory limit until its Done is called. Partitions with late batches may use
+//     only half of the memory.
 //
-// A leader takes only a few batches of a partition at a time. If each record of a late partition became a batch, they would
-// arrive faster than they are answered, and the partition would stay late for ever. So behind lateMax late batches, the open
-// one is deferred: it collects records until one of them is answered, for deferMax at most.
+// A leader only accepts a few batches per partition at a time. If every record of a late partition became its
+// own batch, batches would arrive faster than they complete, and the partition would stay late forever. Once
+// a partition has lateMax late batches, its open batch is therefore deferred: it keeps collecting records
+// until one of them completes, for at most deferMax.
 const (
-	lateMax       = 5 // as forward.InFlightMax
+	lateMax       = 5 // same as forward.InFlightMax
 	deferMax      = 250 * time.Millisecond
 	groupWaitMax  = 50 * time.Millisecond
 	closeWait     = time.Second
-	batchOverhead = 256 // memory that is pending for each batch besides its records
+	batchOverhead = 256 // memory charged per batch in addition to its records
 )
 
-// journalState is the state of the batches that a collector has submitted.
+// journalState tracks the batches that a collector has submitted.
 type journalState struct {
-	// The collector's mu guards these fields:
+	// Guarded by the collector's mu.
 	groups     []*group        // unfinished groups that may become late, oldest first
-	deferred   []*waitingBatch // oldest first; not in waiting, bytes and records of the collector
+	deferred   []*waitingBatch // oldest first; not included in the collector's queued, bytes and records
 	unanswered map[*sent]struct{}
 	freeSent   []*sent // for reuse
-	lastNumber uint64  // of a batch
+	lastNumber uint64  // number of the last batch submitted
 
-	building []*sent // batches of the group that is being submitted; only the sealer uses them
+	building []*sent // batches of the group being submitted; only used by the sealer
 	batches  []*Batch
 
 	eventsMu sync.Mutex
 	events   []event
-	spare    []event       // the buffer for the next events
-	closed   bool          // the answering goroutine has ended
-	signal   chan struct{} // wakes the answering goroutine
+	spare    []event       // buffer for the next events
+	closed   bool          // the completer has exited
+	signal   chan struct{} // wakes the completer
 }
 
-// event is the journal's answer to a batch. With acks = 0 another event comes before it, when the
-// batch is submitted: the waiters are answered then.
+// event is the journal's response to a batch. With acks = 0, it is preceded by another event when the batch
+// is submitted, and that one completes the waiters.
 type event struct {
 	s    *sent
-	done bool // true for the journal's answer
+	done bool // true for the journal's response
 }
 
-// sent is a batch that the journal has, with the waiters for its records. Only the answering
-// goroutine uses waiters. The fields below them are guarded by the collector's mu.
+// sent is a batch that has been submitted to the journal, along with the waiters for its records. waiters is
+// only used by the completer. The fields after it are guarded by the collector's mu.
 type sent struct {
 	Batch
-	number  uint64 // in the order of submission
+	number  uint64 // increases in order of submission
 	waiters []waiter
 
 	partition *partition
-	group     *group // the group that waits for this batch; nil if none does
-	bytes     int    // pending against the memory limit
+	group     *group // the group waiting for this batch, or nil
+	bytes     int    // charged against the memory limit
 	draws     []*draw
 }
 
-// report adds an event. The journal calls it from any goroutine.
+// report adds an event. The journal may call it from any goroutine.
 func (s *journalState) report(e event) {
 	s.eventsMu.Lock()
 	if !s.closed {
@@ -102,7 +103,7 @@ func (c *collector) submit(g *group) {
 	c.batches, c.building = c.batches[:0], c.building[:0]
 }
 
-// takeBatches makes a Batch for the Journal from each batch of a group, and moves the waiters to it.
+// takeBatches creates a Batch for the Journal from each batch in a group, and moves the waiters to it.
 func (c *collector) takeBatches(g *group) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -121,7 +122,7 @@ func (c *collector) takeBatches(g *group) {
 	}
 }
 
-// newSent returns an unused sent. mu is held.
+// newSent returns an unused sentBatch. c.mu must be held.
 func (c *collector) newSent() *sent {
 	if n := len(c.freeSent); n > 0 {
 		s := c.freeSent[n-1]
@@ -133,7 +134,7 @@ func (c *collector) newSent() *sent {
 	return s
 }
 
-// trackGroup releases the collected batches of a group, and counts the sent ones that the group waits for.
+// trackGroup releases a group's collected batches and counts the sent batches that the group has to wait for.
 func (c *collector) trackGroup(g *group) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,17 +150,17 @@ func (c *collector) trackGroup(g *group) {
 		s.group = g
 		g.pending++
 	}
-	if g.pending == 0 { // all partitions of the group have late batches
+	if g.pending == 0 { // every partition in the group has late batches
 		c.endGroup(g)
 		return
 	}
 	if !c.acc.cfg.Journal.IsLocal() {
 		c.groups = append(c.groups, g)
-		retry.Wake(c.signal) // the answering goroutine has to end the wait for this group in time
+		retry.Wake(c.signal) // so that the completer can time out this group
 	}
 }
 
-// endGroup ends the wait for a group, and keeps its memory for another. mu is held.
+// endGroup stops waiting for a group and saves its memory for reuse. c.mu must be held.
 func (c *collector) endGroup(g *group) {
 	clear(g.sent)
 	clear(g.batches)
@@ -172,7 +173,7 @@ func (c *collector) endGroup(g *group) {
 	}
 }
 
-// resume ends the deferral of a batch, if it has one. b may be nil. mu is held.
+// resume queues b if it is deferred. b may be nil. c.mu must be held.
 func (c *collector) resume(b *waitingBatch) {
 	if b == nil || b.deferredUntil.IsZero() {
 		return
@@ -183,7 +184,8 @@ func (c *collector) resume(b *waitingBatch) {
 	c.enqueue(b, 0)
 }
 
-// resumeDue ends the deferrals that are over. It returns the time until the next one is. mu is held.
+// resumeDue queues the batches whose deferral has expired, and returns the time until the next one expires.
+// c.mu must be held.
 func (c *collector) resumeDue() time.Duration {
 	for len(c.deferred) > 0 {
 		if wait := time.Until(c.deferred[0].deferredUntil); wait > 0 && !c.stopped {

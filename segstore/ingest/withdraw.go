@@ -6,25 +6,26 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Withdrawer is a Completion for records that must not be stored late, since their sender may have repeated them at another
-// gateway. A Journal asks it each time before it sends them. Withdrawn records are completed with ErrUnavailable. A leader
-// may have them from an earlier attempt.
+// Withdrawer is a Completion for records that must not be stored late, because their sender may have resent
+// them to another gateway. A Journal consults it before every attempt to send them. Withdrawn records
+// complete with [ErrUnavailable], although a leader may have them from an earlier attempt.
 type Withdrawer interface {
-	// Withdraws reports whether its unconfirmed records are withdrawn. isStalled means that an error has delayed one of
-	// them for seconds. After true it has to return true for all later records, to keep their order. It must not block.
+	// Withdraws reports whether the unacknowledged records are withdrawn. isStalled is set if an error has
+	// delayed one of them for several seconds. Once it returns true, it must do so for all later records to
+	// preserve their order. It must not block.
 	Withdraws(isStalled bool) bool
 }
 
 var errWithdrawn = fmt.Errorf("%w: its leader was not reached in time", ErrUnavailable)
 
-// withdrawable is a record of a Batch whose Completion is a Withdrawer.
+// withdrawable is a record in a Batch whose Completion is a Withdrawer.
 type withdrawable struct {
 	Withdrawer
-	index       int // in the batch
+	index       int // position in the batch
 	isWithdrawn bool
 }
 
-// noteWithdrawable notes the records that can be withdrawn.
+// noteWithdrawable identifies the records that can be withdrawn.
 func (b *Batch) noteWithdrawable(waiters []waiter) {
 	b.withdrawable, b.withdrawn = nil, 0
 	for i := range waiters {
@@ -34,8 +35,8 @@ func (b *Batch) noteWithdrawable(waiters []waiter) {
 	}
 }
 
-// Withdraw asks the Withdrawers of the batch. If they withdraw further records, it returns a new batch with the remaining
-// ones, and their number. Data does not change.
+// Withdraw consults the batch's Withdrawers. If they withdraw any more records, it returns a new batch with
+// the remaining records, and their count. Data is not modified.
 func (b *Batch) Withdraw(isStalled bool) (rest []byte, records int32, isChanged bool) {
 	for i := range b.withdrawable {
 		if w := &b.withdrawable[i]; !w.isWithdrawn && w.Withdraws(isStalled) {
@@ -47,7 +48,7 @@ func (b *Batch) Withdraw(isStalled bool) (rest []byte, records int32, isChanged 
 		return nil, 0, isChanged
 	}
 	rest, err := without(b.Data, b.withdrawnRecords())
-	if err != nil { // the batch is damaged, and its leader refuses it
+	if err != nil { // the batch is damaged, and its leader will reject it
 		return nil, 0, false
 	}
 	return rest, int32(b.Records - b.withdrawn), true
@@ -62,7 +63,7 @@ func (b *Batch) withdrawnRecords() []bool {
 	return all
 }
 
-// without returns a copy of a batch without the records that are marked.
+// without returns a copy of a batch with the marked records removed.
 func without(data []byte, isMarked []bool) ([]byte, error) {
 	h, err := batch.ParseHeader(data)
 	if err != nil {
@@ -75,7 +76,7 @@ func without(data []byte, isMarked []bool) ([]byte, error) {
 	}
 	for r, err := range batch.Records(data, batch.DecodedBytesMax) {
 		if err == nil && !isMarked[r.Offset-h.BaseOffset] {
-			_, err = rest.Append(&r) // it is not full, since all records have fitted
+			_, err = rest.Append(&r) // cannot be full, since all the records fit before
 		}
 		if err != nil {
 			return nil, err
@@ -84,7 +85,7 @@ func without(data []byte, isMarked []bool) ([]byte, error) {
 	return rest.AppendTo(nil, h.Producer)
 }
 
-// failWithdrawn completes the withdrawn records of an answered batch.
+// failWithdrawn fails the withdrawn records of a completed batch.
 func (c *collector) failWithdrawn(s *sent) {
 	for i, isWithdrawn := range s.withdrawnRecords()[:len(s.waiters)] {
 		if w := &s.waiters[i]; isWithdrawn {

@@ -3,10 +3,11 @@
 //
 //	header │ block │ block │ … │ index │ copy of the header
 //
-// Each block is compressed (zstd, RFC 8878) and checksummed on its own, so damage costs only the records of the blocks
-// that it touches. Everything else is stored twice: the header at both ends, and each index entry in front of its block.
+// Each block is compressed (zstd, RFC 8878) and checksummed separately, so corruption loses only the records
+// in the affected blocks. Everything else is stored twice: the header appears at both ends of the file, and
+// each index entry also precedes its block.
 //
-// [Writer] makes a file. [ReadHeader], [Header.ReadIndex] and [Header.ReadBlock] read it. The package does not know
-// when a file is written or whether its records are still part of their log: package segstore decides that, and its
-// README.md has the byte layout.
+// [Writer] creates a file, and [ReadHeader], [Header.ReadIndex] and [Header.ReadBlock] read it. This package
+// does not know when a file is written or whether its records are still part of their log. Package segstore
+// decides that, and its README.md describes the byte layout.
 package packed

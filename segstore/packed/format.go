@@ -9,50 +9,51 @@ import (
 	"cistern/segstore/segment"
 )
 
-// ErrDamaged means that a part of a file is missing, or does not match its checksum.
+// ErrDamaged means that part of a file is missing or does not match its checksum.
 var ErrDamaged = errors.New("the file is damaged")
 
 // Limits that are checked before memory is allocated.
 const (
-	maxBlockBytes = 64 << 20 // uncompressed: no batch is larger than the largest segment
+	maxBlockBytes = 64 << 20 // uncompressed; no batch is larger than the largest segment
 	maxBlocks     = 1 << 16
 )
 
-// Identity is the part of a header that the creator of a file chooses.
+// Identity is the part of a header that the file's creator chooses.
 type Identity struct {
 	Store     segment.StoreID
-	Partition uint32 // its number in the store
+	Partition uint32 // the partition's number in the store
 	Lane      uint8
-	IsPatch   bool // the batches were fetched from another replica, because this one had lost them
+	IsPatch   bool // the batches were fetched from another replica because this one had lost them
 	_         [2]byte
 
-	// Generation is the number of truncations of the log when the batches were read. A later truncation may have
-	// removed some of them from the log.
+	// Generation is the number of times that the log had been truncated when the batches were read. A later
+	// truncation may have removed some of them from the log.
 	Generation uint64
-	CreatedAge int64 // age of the store in ms, when the file was written
+	CreatedAge int64 // age of the store in ms when the file was written
 }
 
-// Header describes a file. It is stored as it is declared, big-endian, between the magic number and a CRC-32C.
+// Header describes a file. Its fields are stored big-endian in declaration order, between the magic number
+// and a CRC-32C.
 type Header struct {
 	Identity
-	First, Next          int64 // the file has the offsets First to Next-1
-	RawBytes             int64 // of all batches, uncompressed
-	OldestAge, NewestAge int64 // of its blocks: see Block.Age
+	First, Next          int64 // the file holds offsets First through Next-1
+	RawBytes             int64 // uncompressed size of all batches
+	OldestAge, NewestAge int64 // range of the blocks' ages; see Block.Age
 	Times                segment.Times
 	LastEpoch            int32  // leader epoch of the last batch
-	IndexPos             uint32 // the blocks end here
+	IndexPos             uint32 // position where the blocks end and the index starts
 	Blocks               uint32
 	IndexCRC             uint32
 }
 
-// Block is an entry of the index. It is stored as it is declared, big-endian.
+// Block is an index entry. Its fields are stored big-endian in declaration order.
 type Block struct {
-	First, Next int64 // the block has the offsets First to Next-1
-	Age         int64 // age of the store in ms when its newest batch was committed, or a little later
+	First, Next int64 // the block holds offsets First through Next-1
+	Age         int64 // age of the store in ms when the block's newest batch was committed, or slightly later
 	Times       segment.Times
-	Pos         uint32 // of the block's header, in the file
-	Len         uint32 // of the compressed batches
-	RawLen      uint32 // of the batches
+	Pos         uint32 // position of the block's header in the file
+	Len         uint32 // compressed size of the batches
+	RawLen      uint32 // uncompressed size of the batches
 }
 
 const (
@@ -75,11 +76,12 @@ func (h *Header) Size() int64 {
 	return int64(h.IndexPos) + int64(h.Blocks)*indexEntryLen + HeaderLen
 }
 
-// end returns the position behind the block.
+// end returns the position just past the block.
 func (b *Block) end() int64 { return int64(b.Pos) + blockHeaderLen + int64(b.Len) }
 
-// checksum returns the CRC of a block or of the index. It is seeded with the identity, which has the store's random ID. So
-// neither a block that a device forged in a payload nor one that an older file left on the disk passes.
+// checksum returns the CRC of a block or of the index. The CRC is seeded with the identity, which includes
+// the store's random ID, so it rejects both a block that a device forged inside a payload and one that an
+// older file left on the disk.
 func (id *Identity) checksum(parts ...[]byte) uint32 {
 	crc := crc32.Checksum(appendFixed(nil, id), castagnoli)
 	for _, b := range parts {
@@ -88,11 +90,11 @@ func (id *Identity) checksum(parts ...[]byte) uint32 {
 	return crc
 }
 
-// appendFixed appends a value whose fields have fixed sizes.
+// appendFixed appends the encoding of a value whose fields all have fixed sizes.
 func appendFixed(dst []byte, v any) []byte {
 	dst, err := binary.Append(dst, binary.BigEndian, v)
 	if err != nil {
-		panic(err) // unreachable: it depends only on the type
+		panic(err) // unreachable: failure depends only on the type
 	}
 	return dst
 }
@@ -119,7 +121,7 @@ func parseHeader(b []byte) (h Header, err error) {
 	return h, nil
 }
 
-// canFollow reports whether a block fits into the file, behind the block previous.
+// canFollow reports whether b is a plausible block to come after previous in the file.
 func (h *Header) canFollow(previous, b *Block) bool {
 	offsetsFit := previous.Next <= b.First && b.First < b.Next && b.Next <= h.Next
 	bytesFit := previous.end() <= int64(b.Pos) && b.end() <= int64(h.IndexPos)
@@ -127,8 +129,8 @@ func (h *Header) canFollow(previous, b *Block) bool {
 	return offsetsFit && bytesFit && sizesFit
 }
 
-// beforeFirst returns an empty block that ends where the first one begins.
+// beforeFirst returns an empty block that ends where the first one starts.
 func (h *Header) beforeFirst() Block { return Block{Next: h.First, Pos: HeaderLen - blockHeaderLen} }
 
-// maxCompressedLen returns more than zstd needs for n bytes that don't compress.
+// maxCompressedLen returns an upper bound on the size of zstd's output for n incompressible bytes.
 func maxCompressedLen(n int64) int64 { return n + n/256 + 64 }

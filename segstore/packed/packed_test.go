@@ -21,7 +21,7 @@ import (
 	"cistern/segstore/segment"
 )
 
-// memFile is a file in memory.
+// memFile is an in-memory file.
 type memFile []byte
 
 func (f *memFile) WriteAt(b []byte, pos int64) (int, error) {
@@ -66,7 +66,7 @@ func write(t testing.TB, limits Limits, batches [][]byte) (memFile, Header) {
 	return file, h
 }
 
-// salvage reads a file as a store does. It returns the batches that can be read, by offset.
+// salvage reads a file the way a store does. It returns the readable batches, keyed by offset.
 func salvage(file []byte) (map[int64][]byte, error) {
 	r := bytes.NewReader(file)
 	h, err := ReadHeader(r, int64(len(file)))
@@ -117,7 +117,7 @@ func TestRoundTrip(t *testing.T) {
 
 func TestWriterRejectsGapsAndParts(t *testing.T) {
 	batches := readings(t, 3)
-	for name, next := range map[string][]byte{"a gap": batches[2], "a repetition": batches[0], "a part": batches[1][:70], "two": slices.Concat(batches[1:]...)} {
+	for name, next := range map[string][]byte{"a gap": batches[2], "a duplicate": batches[0], "a partial batch": batches[1][:70], "two batches": slices.Concat(batches[1:]...)} {
 		w := NewWriter(&memFile{}, &codec, testIdentity, testLimits)
 		await.NoError(t, w.Add(batches[0], 0))
 		if err := w.Add(next, 0); err == nil {
@@ -129,14 +129,15 @@ func TestWriterRejectsGapsAndParts(t *testing.T) {
 	}
 }
 
-// A file stays within its limit even if nothing compresses, and records of very different ages don't share a block.
+// A file stays within its size limit even if nothing compresses, and records of very different ages do not
+// share a block.
 func TestLimits(t *testing.T) {
 	var file memFile
 	w := NewWriter(&file, &codec, testIdentity, Limits{FileBytes: 20_000, BlockBytes: 4000, BlockAge: 25})
 	rng, value := rand.NewChaCha8([32]byte{}), make([]byte, 300)
 	var err error
 	for i := int64(0); err == nil; i++ {
-		_, _ = rng.Read(value) // it never fails
+		_, _ = rng.Read(value) // never fails
 		err = w.Add(makeBatch(t, i, value), 10*i)
 	}
 	h, failure := w.Finish()
@@ -148,7 +149,8 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// Any damaged byte costs at most the block that it is in, and never yields other bytes than those that were written.
+// A corrupt byte loses at most the block that contains it, and never causes a read to return different bytes
+// than were written.
 func TestEveryDamagedByte(t *testing.T) {
 	batches := readings(t, 50)
 	file, h := write(t, testLimits, batches)
@@ -192,7 +194,7 @@ func TestFileCutShort(t *testing.T) {
 	}
 }
 
-// badPage is a file with a page that the disk can't read.
+// badPage is a file with a page that the disk cannot read.
 type badPage struct {
 	io.ReaderAt
 	pos int64
@@ -217,7 +219,7 @@ func TestFindBlocksAroundBadPage(t *testing.T) {
 	}
 }
 
-// A device can't forge a block in its payload, since it does not know the store's ID.
+// A device cannot forge a block in its payload, because it does not know the store's ID.
 func TestBlockOfAnotherStore(t *testing.T) {
 	file, h := write(t, testLimits, readings(t, 50))
 	h.Store[0]++
@@ -226,7 +228,7 @@ func TestBlockOfAnotherStore(t *testing.T) {
 	}
 }
 
-// testdata has a file from the first version of the format. It must stay readable.
+// The file in testdata was written by the first version of the format and must remain readable.
 func TestStoredFile(t *testing.T) {
 	file, err := os.ReadFile("testdata/readings.pack")
 	await.NoError(t, err)
@@ -239,13 +241,13 @@ func TestStoredFile(t *testing.T) {
 	}
 }
 
-// version1File was written by data format 1. Its content is the text "batches".
+// version1File was written in data format 1. Its content is the text "batches".
 const version1File = "43495354504154010102030000000000000000000000001000000007000000030000000000000005000000000000000800000007b4276dd6ce99bdbd0000000062617463686573"
 
 func TestVersion1(t *testing.T) {
 	file, err := hex.DecodeString(version1File)
 	await.NoError(t, err)
-	r := bytes.NewReader(append(file, make([]byte, HeaderLen)...)) // real ones have a batch, and are longer
+	r := bytes.NewReader(append(file, make([]byte, HeaderLen)...)) // real files hold a batch and are longer
 	h, err := ReadHeader(r, r.Size())
 	await.NoError(t, err)
 	want := Identity{Store: testIdentity.Store, Partition: 7, IsPatch: true}
@@ -257,7 +259,7 @@ func TestVersion1(t *testing.T) {
 	}
 }
 
-// reseal gives a changed file matching checksums, so that the fuzzer reaches the checks behind them.
+// reseal fixes up the checksums of a modified file so that the fuzzer reaches the checks that follow them.
 func reseal(file []byte) {
 	var h Header
 	if _, err := binary.Decode(file[min(len(file), len(headerMagic)):], binary.BigEndian, &h); err != nil || len(file) < HeaderLen {
@@ -265,7 +267,7 @@ func reseal(file []byte) {
 	}
 	if end := int64(h.IndexPos) + int64(h.Blocks)*indexEntryLen; end <= int64(len(file)) {
 		index := make([]Block, h.Blocks)
-		_, _ = binary.Decode(file[h.IndexPos:], binary.BigEndian, index) // it has the bytes
+		_, _ = binary.Decode(file[h.IndexPos:], binary.BigEndian, index) // cannot fail: the file is long enough
 		for _, b := range index {
 			if b.end() <= int64(len(file)) {
 				data := file[b.end()-int64(b.Len) : b.end()]
@@ -277,7 +279,7 @@ func reseal(file []byte) {
 	binary.BigEndian.PutUint32(file[HeaderLen-4:], crc32.Checksum(file[:HeaderLen-4], castagnoli))
 }
 
-// No file makes a reader panic, hang or return batches outside the header's offsets.
+// No input makes a reader panic, hang or return batches outside the header's offsets.
 func FuzzRead(f *testing.F) {
 	file, _ := write(f, testLimits, readings(f, 30))
 	old, _ := hex.DecodeString(version1File)

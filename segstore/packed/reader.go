@@ -11,13 +11,14 @@ import (
 	"cistern/segstore/segment"
 )
 
-// ReadHeader reads the header of a file that has size bytes, or else its copy at the end. It also reads the patch files
-// of data format 1: see Header.IsVersion1.
+// ReadHeader reads the header of a file of the given size, falling back to the copy at the end of the file.
+// It also reads the patch files of data format 1; see [Header.IsVersion1].
 //
-// Errors: an error of r if that may be why no header was found, otherwise ErrDamaged.
+// If it finds no header, it returns the error from r if a failed read may be the reason, and [ErrDamaged]
+// otherwise.
 func ReadHeader(r io.ReaderAt, size int64) (Header, error) {
 	if size < HeaderLen {
-		return Header{}, fmt.Errorf("it has only %d bytes: %w", size, ErrDamaged)
+		return Header{}, fmt.Errorf("it is only %d bytes long: %w", size, ErrDamaged)
 	}
 	var failure error
 	b := make([]byte, HeaderLen)
@@ -29,7 +30,8 @@ func ReadHeader(r io.ReaderAt, size int64) (Header, error) {
 		if pos == 0 && bytes.HasPrefix(b, []byte(version1Magic)) {
 			return parseVersion1(b)
 		}
-		// A file that was cut short may end in a payload that looks like a header. That would not state this size.
+		// A truncated file may end in a payload that looks like a header, but such a header would not state
+		// this file size.
 		h, err := parseHeader(b)
 		if err == nil && (pos == 0 || h.Size() == size) {
 			return h, nil
@@ -41,7 +43,7 @@ func ReadHeader(r io.ReaderAt, size int64) (Header, error) {
 	return Header{}, failure
 }
 
-// readAt is like r.ReadAt, but a file that is too short is damaged.
+// readAt is like r.ReadAt but reports a file that is too short as damaged.
 func readAt(r io.ReaderAt, b []byte, pos int64) error {
 	n, err := r.ReadAt(b, pos)
 	switch {
@@ -53,7 +55,8 @@ func readAt(r io.ReaderAt, b []byte, pos int64) error {
 	return err
 }
 
-// ReadIndex returns the blocks of a file, by offset. It fails with ErrDamaged or an error of r; FindBlocks may help then.
+// ReadIndex returns the file's blocks in offset order. It returns [ErrDamaged] or an error from r, in which
+// case [Header.FindBlocks] may still be able to find the blocks.
 func (h *Header) ReadIndex(r io.ReaderAt) ([]Block, error) {
 	if h.IsVersion1() {
 		return []Block{h.version1Block()}, nil
@@ -79,8 +82,9 @@ func (h *Header) ReadIndex(r io.ReaderAt) ([]Block, error) {
 	return index, nil
 }
 
-// FindBlocks searches a file for its intact blocks, without the index. It reads the whole file. If r fails for some pages,
-// it returns the first such error together with the blocks that it found.
+// FindBlocks scans the whole file for intact blocks without using the index. If r fails for some pages, it
+// returns the first such error along with the blocks that it found. Damaged blocks are skipped without an
+// error.
 func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, failure error) {
 	note := func(err error) {
 		if failure == nil && !errors.Is(err, ErrDamaged) {
@@ -88,7 +92,7 @@ func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, failure error) {
 		}
 	}
 	previous := h.beforeFirst()
-	page := make([]byte, segment.PageSize+blockHeaderLen) // a block's header may reach into the next page
+	page := make([]byte, segment.PageSize+blockHeaderLen) // a block's header may extend into the next page
 	for pos := previous.end(); pos < int64(h.IndexPos); {
 		nextPage := segment.PageAlign(pos + 1)
 		n, err := r.ReadAt(page[:nextPage-pos+blockHeaderLen], pos)
@@ -120,8 +124,8 @@ func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, failure error) {
 	return found, failure
 }
 
-// ReadBlock returns the batches of a block from ReadIndex or FindBlocks. They are whole, and have exactly the block's
-// offsets. It fails with ErrDamaged or an error of r.
+// ReadBlock returns the batches in a block that was obtained from ReadIndex or FindBlocks. The batches are
+// whole and cover exactly the block's offsets. It returns [ErrDamaged] or an error from r.
 func (h *Header) ReadBlock(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
 	raw, err := h.readBatches(r, c, b)
 	if err != nil {
@@ -156,7 +160,7 @@ func (h *Header) readBatches(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
 	return raw, nil
 }
 
-// readCompressed returns the compressed batches of a block, if its checksum matches.
+// readCompressed returns the compressed batches of a block after verifying its checksum.
 func (h *Header) readCompressed(r io.ReaderAt, b Block) ([]byte, error) {
 	buf := make([]byte, 4+b.Len)
 	if err := readAt(r, buf, b.end()-int64(len(buf))); err != nil {

@@ -9,17 +9,18 @@ import (
 	"cistern/segstore/segment"
 )
 
-// version1Header begins a patch file of data format 1, which had no packed files. Uncompressed batches of one leader
-// epoch follow it. Such files are read like packed files with one block, and never written.
+// version1Header is the header of a patch file in data format 1, which had no packed files. It is followed by
+// uncompressed batches from a single leader epoch. Such files are read as packed files with one block, and
+// are never written.
 type version1Header struct {
 	Magic       [8]byte
 	Store       segment.StoreID
 	Partition   uint32
 	Epoch       int32
 	First, Next int64
-	Length      uint32 // of the batches
-	CRC         uint32 // of the batches
-	HeaderCRC   uint32 // of all before it
+	Length      uint32 // size of the batches
+	CRC         uint32 // checksum of the batches
+	HeaderCRC   uint32 // checksum of the preceding fields
 }
 
 const (
@@ -27,8 +28,8 @@ const (
 	version1HeaderLen = 64
 )
 
-// IsVersion1 reports whether the file is a patch file of data format 1. Then Lane, Generation and the ages are 0, and
-// Times is the latest possible.
+// IsVersion1 reports whether the file is a patch file in data format 1. If so, Lane, Generation and the ages
+// are 0, and Times is the latest possible value.
 func (h *Header) IsVersion1() bool { return h.IndexPos == 0 }
 
 func parseVersion1(b []byte) (Header, error) {

@@ -10,14 +10,14 @@ import (
 	"cistern/segstore/segment"
 )
 
-// Limits tells a Writer when a block and the file are full. A single batch may exceed both sizes.
+// Limits tells a Writer when a block or the file is full. A single batch may exceed both sizes.
 type Limits struct {
 	FileBytes  int64
 	BlockBytes int   // uncompressed
-	BlockAge   int64 // the most by which the ages of a block's batches may differ, in ms
+	BlockAge   int64 // maximum difference in age between the batches of a block, in ms
 }
 
-// Writer writes one packed file. It holds one block and the index in memory.
+// Writer writes one packed file. It keeps one block and the index in memory.
 type Writer struct {
 	w      io.WriterAt
 	codec  *Codec
@@ -25,13 +25,14 @@ type Writer struct {
 	header Header
 	index  []byte
 
-	block    Block  // the open one
-	raw      []byte // its batches
-	firstAge int64  // of its first batch
+	block    Block  // the open block
+	raw      []byte // the open block's batches
+	firstAge int64  // age of the open block's first batch
 	encoded  []byte
 }
 
-// ErrFileFull means that a batch would make the file larger than its limit. The batch belongs into the next file.
+// ErrFileFull means that a batch would make the file exceed its size limit. The batch should go into the next
+// file.
 var ErrFileFull = errors.New("the packed file is full")
 
 // NewWriter returns a Writer for an empty file.
@@ -39,10 +40,12 @@ func NewWriter(w io.WriterAt, c *Codec, id Identity, limits Limits) *Writer {
 	return &Writer{w: w, codec: c, limits: limits, header: Header{Identity: id, IndexPos: HeaderLen}}
 }
 
-// Add appends one whole batch, which must begin where the previous one ended. age is the age of the store in ms at
-// which the batch was committed, or a little later.
+// Add appends one whole batch, which must start at the offset where the previous one ended. age is the age of
+// the store in ms when the batch was committed, or slightly later.
 //
-// Errors: after ErrFileFull nothing was added, and Finish completes the file. After any other error the file is useless.
+// If Add returns [ErrFileFull], nothing was added and the caller should complete the file with Finish. After
+// any other error the file is unusable. Those errors wrap one of package batch's errors if the batch is
+// invalid, report a gap between offsets, or come from the underlying writer.
 func (w *Writer) Add(one []byte, age int64) error {
 	h, err := batch.ParseHeader(one)
 	isFirst := w.header.RawBytes == 0
@@ -50,9 +53,9 @@ func (w *Writer) Add(one []byte, age int64) error {
 	case err != nil:
 		return err
 	case h.Size() != len(one) || len(one) > maxBlockBytes:
-		return fmt.Errorf("batch at offset %d: %d bytes are not one batch: %w", h.BaseOffset, len(one), batch.ErrMalformed)
+		return fmt.Errorf("batch at offset %d: %d bytes are not exactly one batch: %w", h.BaseOffset, len(one), batch.ErrMalformed)
 	case !isFirst && h.BaseOffset != w.header.Next:
-		return fmt.Errorf("the batch begins at offset %d, the previous one ends before %d", h.BaseOffset, w.header.Next)
+		return fmt.Errorf("the batch starts at offset %d, want %d", h.BaseOffset, w.header.Next)
 	}
 	if len(w.raw)+len(one) > w.limits.BlockBytes || age-w.firstAge > w.limits.BlockAge {
 		if err := w.flush(); err != nil {
@@ -78,13 +81,14 @@ func (w *Writer) Add(one []byte, age int64) error {
 // TimesOf returns the Times of a batch.
 func TimesOf(h *batch.Header) segment.Times {
 	t := segment.LatestTime(h.MaxTimestamp)
-	if h.ClockUnset() { // readers correct the time later
+	if h.ClockUnset() { // readers correct the timestamp later
 		t |= segment.TimesUnknown
 	}
 	return t
 }
 
-// hasRoom reports whether the file stays within its limits with n more bytes in the open block, even if they don't compress.
+// hasRoom reports whether n more bytes can be added to the open block without exceeding the file's limits,
+// even if they are incompressible.
 func (w *Writer) hasRoom(n int) bool {
 	open := blockHeaderLen + indexEntryLen + maxCompressedLen(int64(len(w.raw)+n))
 	return w.header.Size()+open <= w.limits.FileBytes && w.header.Blocks < maxBlocks
@@ -113,7 +117,8 @@ func (w *Writer) flush() error {
 	return nil
 }
 
-// Finish writes the last block, the index and both copies of the header. It does not sync the file. It fails if no batch was added.
+// Finish writes the last block, the index and both copies of the header. It does not sync the file. It fails
+// if no batch was added; other errors come from the underlying writer.
 func (w *Writer) Finish() (Header, error) {
 	if w.header.RawBytes == 0 {
 		return Header{}, errors.New("a packed file can't be empty")
@@ -130,7 +135,7 @@ func (w *Writer) Finish() (Header, error) {
 	return w.header, err
 }
 
-// BlockSize returns the bytes that some batches would take in a file if they were one block.
+// BlockSize returns the number of bytes that batches would take up in a file as a single block.
 func (c *Codec) BlockSize(batches []byte) int {
 	return blockHeaderLen + indexEntryLen + len(c.compress(nil, batches))
 }

@@ -6,7 +6,7 @@ import (
 	"hash/crc32"
 )
 
-// CommitHeaderLen and FrameHeaderLen are the sizes on flash, in bytes.
+// CommitHeaderLen and FrameHeaderLen are the on-disk sizes of the headers, in bytes.
 const (
 	CommitHeaderLen = 48
 	FrameHeaderLen  = 16
@@ -14,13 +14,13 @@ const (
 
 const commitMagic = 0xC157_C0A1
 
-// CommitHeader opens a commit.
+// CommitHeader is the header at the start of a commit. Its on-disk layout is:
 //
 //	 0 magic      u32
 //	 4 length     u32  header and frames, without the padding
 //	 8 segment ID u64
-//	16 sequence   u64  one higher than the commit before, across segments
-//	24 age        u64  ms for which the store has been open, over all starts
+//	16 sequence   u64  one higher than the previous commit, across segments
+//	24 age        u64  total ms that the store has been open, across restarts
 //	32 wall clock i64  ms since 1970; for information only
 //	40 frames     u32
 //	44 CRC-32C    u32  of bytes 0 to 43, seeded by the Identity
@@ -37,12 +37,12 @@ type CommitHeader struct {
 type FrameType uint8
 
 const (
-	FrameBatch    FrameType = 1 // a Kafka record batch v2, offset and epoch stamped
-	FrameTruncate FrameType = 2 // i64: the new end of the partition's log; u64: its generation (since format 2)
-	FrameState    FrameType = 3 // a fact: u64 version, u16 key length, key, value
-	FrameSnapshot FrameType = 4 // facts and the ends of logs; the first frame of every segment
-	FrameRestart  FrameType = 5 // i64: the offset at which the emptied log continues; u64: number of restarts; u64: its generation (since format 2)
-	FrameDrop     FrameType = 6 // removed facts: u64 version, u16 length of the first key, first key, key after the last
+	FrameBatch    FrameType = 1 // a v2 Kafka record batch, stamped with its offset and epoch
+	FrameTruncate FrameType = 2 // i64: new end offset of the partition's log; u64: its generation (since format 2)
+	FrameState    FrameType = 3 // a state entry: u64 version, u16 key length, key, value
+	FrameSnapshot FrameType = 4 // state entries and log end offsets; the first frame of every segment
+	FrameRestart  FrameType = 5 // i64: offset at which the emptied log continues; u64: number of resets; u64: its generation (since format 2)
+	FrameDrop     FrameType = 6 // a range of removed state entries: u64 version, u16 length of the first key, first key, exclusive end key
 )
 
 // String returns the name that the inspector prints.
@@ -54,11 +54,11 @@ func (t FrameType) String() string {
 	return fmt.Sprintf("type %d", uint8(t))
 }
 
-// Frame is one part of a commit. On flash:
+// Frame is one part of a commit. Its on-disk layout is:
 //
 //	 0 type      u8
 //	 1 reserved  3 bytes, zero
-//	 4 partition u32  its number in the store
+//	 4 partition u32  the partition's number in the store
 //	 8 length    u32  of the payload
 //	12 CRC-32C   u32  of bytes 0 to 11 and the payload, seeded by the Identity
 //	16 payload
@@ -66,19 +66,18 @@ type Frame struct {
 	Type      FrameType
 	Partition uint32
 	Payload   []byte
-	Pos       int64 // of the frame header, in the segment
+	Pos       int64 // position of the frame header in the segment
 }
 
-// Identity identifies one use of a file as a segment. A file is used for one segment after the
-// other, and the checksums of each use have another seed. The store's random ID is in the
-// seed too. So a device can't forge a commit in a payload, which a scan might find after a
-// power cut.
+// Identity identifies one use of a file as a segment. A file is reused for one segment after another, and
+// each use has a different checksum seed. The seed also includes the store's random ID, so a device cannot
+// forge a commit inside a payload for a scan to find after a power failure.
 type Identity struct {
-	id   uint64 // of the segment
-	seed uint32 // of its checksums
+	id   uint64 // segment ID
+	seed uint32 // checksum seed
 }
 
-// IdentityOf returns the identity of segment id of a store.
+// IdentityOf returns the identity of the segment with the given ID in the given store.
 func IdentityOf(store StoreID, id uint64) Identity {
 	var b [len(store) + 8]byte
 	copy(b[:], store[:])
@@ -86,7 +85,7 @@ func IdentityOf(store StoreID, id uint64) Identity {
 	return Identity{id, crcOf(b[:])}
 }
 
-// Identity returns the identity of the segment to which the header belongs.
+// Identity returns the identity of the segment that the header belongs to.
 func (h Header) Identity() Identity { return IdentityOf(h.Store, h.ID) }
 
 func (i Identity) crc(parts ...[]byte) uint32 {
@@ -97,17 +96,17 @@ func (i Identity) crc(parts ...[]byte) uint32 {
 	return crc
 }
 
-// Encoder builds one commit at a time. It reuses its buffer.
+// Encoder builds one commit at a time, reusing its buffer.
 type Encoder struct {
 	buf    []byte
-	start  int   // of the commit in buf: after the page of the segment header, if there is one
-	pos    int64 // of buf in the segment
+	start  int   // position of the commit in buf, after the segment header page if there is one
+	pos    int64 // position of buf in the segment
 	use    Identity
 	frames uint32
 }
 
-// Reset begins a commit that will be written at pos of segment h.ID. If pos is 0, the
-// segment's header comes first, and the commit on page 1. Both are one write.
+// Reset starts a commit that will be written at position pos of segment h.ID. If pos is 0, the buffer starts
+// with the segment header and the commit follows on page 1, so that both go out in a single write.
 func (e *Encoder) Reset(h Header, pos int64) {
 	e.buf = e.buf[:0]
 	if pos == 0 {
@@ -119,16 +118,15 @@ func (e *Encoder) Reset(h Header, pos int64) {
 	e.buf = append(e.buf, zero[:]...)
 }
 
-// Begin begins a frame. Append the payload to the returned buffer, and give that to End.
+// Begin starts a frame. The caller appends the payload to the returned buffer and passes the result to End.
 func (e *Encoder) Begin(t FrameType, partition uint32) []byte {
 	e.buf = append(e.buf, byte(t), 0, 0, 0)
 	e.buf = binary.BigEndian.AppendUint32(e.buf, partition)
 	return append(e.buf, 0, 0, 0, 0, 0, 0, 0, 0)
 }
 
-// End ends the frame that Begin has begun. It returns the frame's position in the
-// segment, and its payload. The payload may be changed until the next Begin, for the
-// base offset of a batch.
+// End finishes the frame that Begin started. It returns the frame's position in the segment and its payload.
+// The payload may be modified until the next call to Begin, which allows stamping a batch's base offset.
 func (e *Encoder) End(buf []byte) (pos int64, payload []byte) {
 	head := len(e.buf) - 8
 	e.buf = buf
@@ -137,10 +135,10 @@ func (e *Encoder) End(buf []byte) (pos int64, payload []byte) {
 	return e.pos + int64(head), buf[head+FrameHeaderLen:]
 }
 
-// Len returns the size of the commit so far, with the segment header but without padding.
+// Len returns the size of the commit so far, including any segment header but not the padding.
 func (e *Encoder) Len() int { return len(e.buf) }
 
-// Cap returns the size of the encoder's buffer.
+// Cap returns the capacity of the encoder's buffer.
 func (e *Encoder) Cap() int { return cap(e.buf) }
 
 // Finish computes the checksums, completes the header, and pads the commit to whole
@@ -178,8 +176,8 @@ func (h CommitHeader) put(b []byte, u Identity) {
 	binary.BigEndian.PutUint32(b[44:], u.crc(b[:44]))
 }
 
-// ParseCommitHeader reads a commit header. ErrNotWritten means that no commit of
-// this use of the segment begins here.
+// ParseCommitHeader parses a commit header. It returns [ErrNotWritten] if no commit from this use of the file
+// starts at b, and [ErrChecksum] if the header is corrupt. It also fails if the length is impossible.
 func ParseCommitHeader(b []byte, u Identity) (CommitHeader, error) {
 	if len(b) < CommitHeaderLen || binary.BigEndian.Uint32(b) != commitMagic ||
 		binary.BigEndian.Uint64(b[8:]) != u.id {
@@ -202,8 +200,9 @@ func ParseCommitHeader(b []byte, u Identity) (CommitHeader, error) {
 	return h, nil
 }
 
-// ParseFrame reads the first frame of b, and returns the rest of b. pos is the frame's
-// position in the segment. The payload shares memory with b.
+// ParseFrame parses the first frame in b and returns the rest of b. pos is the frame's position in the
+// segment. The payload aliases b. ParseFrame returns [ErrChecksum] if the frame is corrupt, and also fails if
+// b is too short to hold it.
 func ParseFrame(b []byte, u Identity, pos int64) (f Frame, rest []byte, err error) {
 	if len(b) < FrameHeaderLen {
 		return f, nil, fmt.Errorf("frame at %d: %d bytes left, a frame header has %d", pos, len(b), FrameHeaderLen)
@@ -220,8 +219,7 @@ func ParseFrame(b []byte, u Identity, pos int64) (f Frame, rest []byte, err erro
 	return f, b[FrameHeaderLen+n:], nil
 }
 
-// frameLen returns the length of the first frame of b as its header states it. The header
-// may be damaged.
+// frameLen returns the length of the first frame in b according to its header, which may be corrupt.
 func frameLen(b []byte) int64 {
 	if len(b) < FrameHeaderLen {
 		return int64(len(b))

@@ -1,26 +1,24 @@
-// Package segment reads and writes the segments of the journal on flash. [Encoder]
-// builds commits, and [Scan] reads them back, also after a power cut. Package segstore
-// interprets their content.
+// Package segment reads and writes the journal's segment files. [Encoder] builds commits, and [Scan] reads
+// them back, including after a power failure. Package segstore interprets their content.
 //
-// A segment is a file of fixed size. It is filled with zeros before its first use, so that
-// later writes only overwrite blocks. From front to back:
+// A segment is a fixed-size file. It is zero-filled before its first use, so that later writes only overwrite
+// existing blocks. Its layout is:
 //
-//	page 0        header: IDs of store and segment
+//	page 0        header: store ID and segment ID
 //	page 1 ...    commits, each starting on a page boundary
 //	last pages    footer: the index of the segment, right-aligned to the end
 //
-// A commit is a group of frames that are synced together. A frame has one Kafka record
-// batch, or one fact (a small value with a key, see segstore.State):
+// A commit is a group of frames that are synced together. A frame holds one Kafka record batch or one state
+// entry (a small key-value pair; see segstore.State):
 //
-//	commit header │ frame header │ payload │ frame header │ payload │ … zeros to the page's end
+//	commit header │ frame header │ payload │ frame header │ payload │ … zeros to the end of the page
 //
-// When all records of a segment have expired, its file is written again from the front,
-// with a higher segment ID. The IDs of segment and store seed all checksums (see [Use]).
-// So neither old commits in the file, nor bytes that a device has put into a payload, are
-// taken for commits of this segment.
+// Once all records in a segment have expired, its file is reused from the start under a higher segment ID.
+// All checksums are seeded with the segment ID and the store ID (see [Identity]), so neither old commits in
+// the file nor bytes that a device put into a payload can be mistaken for commits of the current segment.
 //
-// All integers are big-endian. segstore/README.md has all formats, the states after a
-// crash, and the assumptions about disks.
+// All integers are big-endian. segstore/README.md describes all formats, the possible states after a crash,
+// and the assumptions about disks.
 package segment
 
 import "cistern/segstore/vfs"

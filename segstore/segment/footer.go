@@ -9,15 +9,15 @@ import (
 	"slices"
 )
 
-// Footer is the index at the end of a sealed segment. With it, opening a store reads one
-// page of each sealed segment, and need not scan it.
+// Footer is the index at the end of a sealed segment. It lets a store open by reading one page of each sealed
+// segment instead of scanning it.
 //
-// It is right-aligned to the end of the file: the batch references of all partitions, then
-// a summary of each partition, then the trailer. Summary and trailer nearly always fit
-// the last page.
+// The footer is right-aligned to the end of the file. It consists of the batch references of all partitions,
+// a summary of each partition, and the trailer. The summary and the trailer almost always fit in the last
+// page.
 type Footer struct {
 	Trailer
-	Index Index // without Refs if only the summary was read
+	Index Index // has no Refs if only the summary was read
 }
 
 // Trailer is the last TrailerLen bytes of a sealed segment.
@@ -27,7 +27,7 @@ type Footer struct {
 //	 8 summary length u32
 //	12 refs CRC-32C   u32
 //	16 summary CRC    u32
-//	20 used           u32  bytes from the front: header page and commits
+//	20 used           u32  bytes taken up by the header page and the commits
 //	24 segment ID     u64
 //	32 first sequence u64
 //	40 last sequence  u64
@@ -47,20 +47,20 @@ type Trailer struct {
 	summaryCRC uint32
 }
 
-// TrailerLen is the size of a trailer on flash, in bytes.
+// TrailerLen is the on-disk size of a trailer, in bytes.
 const TrailerLen = 64
 
 const trailerMagic = 0xC157_F001
 
-// FooterMax returns the largest possible size of a footer for this number of partitions and
-// batches, in bytes of whole pages.
+// FooterMax returns the largest possible size of a footer for the given numbers of partitions and batches, in
+// bytes, rounded up to whole pages.
 func FooterMax(partitions, batches int) int64 {
 	const refMax, summaryMax = 14, 56
 	return PageAlign(int64(batches)*refMax + int64(partitions)*summaryMax + TrailerLen)
 }
 
-// AppendTo appends the footer to dst, with padding before it to whole pages. Write it so
-// that it ends at the end of the file.
+// AppendTo appends the footer to dst, padded at the front to whole pages. The caller must write it so that it
+// ends at the end of the file.
 func (f Footer) AppendTo(dst []byte) []byte {
 	ids := slices.Sorted(maps.Keys(f.Index))
 
@@ -109,8 +109,8 @@ func (t Trailer) appendTo(dst []byte) []byte {
 	return binary.BigEndian.AppendUint32(dst, crcOf(dst[start:]))
 }
 
-// ParseTrailer reads the trailer from the last bytes of a file. ErrNotWritten means that
-// the segment is not sealed.
+// ParseTrailer parses the trailer from the last bytes of a file. It returns [ErrNotWritten] if the segment is
+// not sealed and [ErrChecksum] if the trailer is corrupt.
 func ParseTrailer(tail []byte) (Trailer, error) {
 	if len(tail) < TrailerLen {
 		return Trailer{}, fmt.Errorf("segment trailer: %w", ErrNotWritten)
@@ -136,27 +136,31 @@ func ParseTrailer(tail []byte) (Trailer, error) {
 	}, nil
 }
 
-// SummarySize returns the size of summary and trailer, in bytes.
+// SummarySize returns the combined size of the summary and the trailer, in bytes.
 func (t Trailer) SummarySize() int64 { return int64(t.summaryLen) + TrailerLen }
 
 // Size returns the size of the footer without padding, in bytes.
 func (t Trailer) Size() int64 { return int64(t.refsLen) + t.SummarySize() }
 
-// ParseSummary reads the footer without its batch references. tail has the last
-// SummarySize bytes of the file, or more.
+// ParseSummary parses the footer without its batch references. tail must hold at least the last SummarySize
+// bytes of the file.
+//
+// It returns [ErrNotWritten] if the segment is not sealed and [ErrChecksum] if the trailer or the summary is
+// corrupt. It also fails if tail is too short or a field has an impossible value.
 func ParseSummary(tail []byte) (Footer, error) {
 	f, _, err := parseSummary(tail)
 	return f, err
 }
 
-// ParseFooter reads the whole footer. tail has the last Size bytes of the file, or more.
+// ParseFooter parses the whole footer. tail must hold at least the last Size bytes of the file. It returns
+// the same errors as [ParseSummary], and [ErrChecksum] also if the batch references are corrupt.
 func ParseFooter(tail []byte) (Footer, error) {
 	f, order, err := parseSummary(tail)
 	if err != nil {
 		return f, err
 	}
 	if int64(len(tail)) < f.Size() {
-		return f, fmt.Errorf("segment footer: %d bytes read, it has %d", len(tail), f.Size())
+		return f, fmt.Errorf("segment footer: read %d of %d bytes", len(tail), f.Size())
 	}
 	refs := tail[int64(len(tail))-f.Size():][:f.refsLen]
 	if crcOf(refs) != f.refsCRC {
@@ -193,7 +197,7 @@ func parseSummary(tail []byte) (Footer, []partitionRefs, error) {
 	}
 	f := Footer{Trailer: t, Index: Index{}}
 	if int64(len(tail)) < t.SummarySize() {
-		return f, nil, fmt.Errorf("segment footer: %d bytes read, the summary has %d", len(tail), t.SummarySize())
+		return f, nil, fmt.Errorf("segment footer: read %d of the summary's %d bytes", len(tail), t.SummarySize())
 	}
 	b := tail[int64(len(tail))-t.SummarySize():][:t.summaryLen]
 	if crcOf(b) != t.summaryCRC {
@@ -226,7 +230,7 @@ func parseSummary(tail []byte) (Footer, []partitionRefs, error) {
 
 func parseRefs(e *PartitionIndex, b []byte, count uint64) error {
 	d := uvarints{b: b}
-	if count > uint64(len(b)) { // a reference has three bytes at least
+	if count > uint64(len(b)) { // a reference takes at least three bytes
 		return errFooterRefs
 	}
 	e.Refs = make([]BatchRef, 0, count)
@@ -243,7 +247,7 @@ func parseRefs(e *PartitionIndex, b []byte, count uint64) error {
 	return nil
 }
 
-// uvarints reads varints one after the other.
+// uvarints reads a sequence of unsigned varints.
 type uvarints struct {
 	b      []byte
 	failed bool // a varint was invalid

@@ -12,13 +12,13 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // StoreID is the random ID of a store.
 type StoreID [16]byte
 
-// Header is page 0 of a segment. It is written together with the first commit, and does not
-// change until the file is used for another segment.
+// Header is page 0 of a segment. It is written together with the first commit and does not change until the
+// file is reused for another segment.
 type Header struct {
 	Store     StoreID
-	ID        uint64 // unique in the store, and higher for each new segment
+	ID        uint64 // unique within the store; increases with each new segment
 	FirstSeq  uint64 // sequence number of the first commit
-	SizeBytes uint32 // of the file
+	SizeBytes uint32 // size of the file
 	Lane      uint8
 }
 
@@ -27,14 +27,14 @@ const (
 	headerLen   = 56
 )
 
-// Errors of headers, commits and footers. Both are normal at the end of the journal and in
-// files that were never used. Elsewhere they mean that flash has lost data.
+// Errors from parsing headers, commits and footers. Both are normal at the end of the journal and in files
+// that were never used. Anywhere else they mean that the disk has lost data.
 var (
-	ErrNotWritten = errors.New("not written since the segment began")
+	ErrNotWritten = errors.New("not written since the segment was started")
 	ErrChecksum   = errors.New("checksum does not match")
 )
 
-// AppendTo appends the header as one whole page.
+// AppendTo appends the header, padded to a whole page.
 func (h Header) AppendTo(dst []byte) []byte {
 	start := len(dst)
 	dst = append(dst, headerMagic...)
@@ -48,7 +48,8 @@ func (h Header) AppendTo(dst []byte) []byte {
 	return append(dst, make([]byte, PageSize-(len(dst)-start))...)
 }
 
-// ParseHeader reads the header from page 0.
+// ParseHeader parses the header from page 0. It returns [ErrNotWritten] if the page has no header and
+// [ErrChecksum] if the header is corrupt.
 func ParseHeader(page []byte) (Header, error) {
 	if len(page) < headerLen || string(page[:8]) != headerMagic {
 		return Header{}, fmt.Errorf("segment header: %w", ErrNotWritten)

@@ -2,30 +2,30 @@ package segment
 
 import "sort"
 
-// BatchRef is the place of one batch in a segment.
+// BatchRef is the location of one batch in a segment.
 type BatchRef struct {
 	Offset int64  // base offset
-	Pos    uint32 // of its frame
-	Len    uint32 // of its frame, with the frame header
+	Pos    uint32 // position of the batch's frame
+	Len    uint32 // length of the batch's frame, including the frame header
 }
 
 // PartitionIndex lists the batches of one partition in one segment.
 type PartitionIndex struct {
 	Base  int64 // first offset in the segment
 	Next  int64 // offset after the last one in the segment
-	Bytes int64 // of batches in the segment
+	Bytes int64 // total size of the batches in the segment
 	Refs  []BatchRef
-	Times Times // of the batches, and perhaps of truncated ones
+	Times Times // covers the batches, possibly including truncated ones
 
-	// TruncatedTo is the lowest offset to which the log was truncated while this segment
-	// was written, or -1. Batches of older segments are valid only below it.
+	// TruncatedTo is the lowest offset to which the log was truncated while this segment was being written,
+	// or -1. Batches in older segments are valid only below it.
 	TruncatedTo int64
 }
 
-// Index lists the batches of one segment, by the store's partition numbers.
+// Index lists the batches in one segment, keyed by the store's partition numbers.
 type Index map[uint32]*PartitionIndex
 
-// Partition returns the entry of p. It adds one if there is none.
+// Partition returns the entry for p, creating it if necessary.
 func (ix Index) Partition(p uint32) *PartitionIndex {
 	e := ix[p]
 	if e == nil {
@@ -35,7 +35,7 @@ func (ix Index) Partition(p uint32) *PartitionIndex {
 	return e
 }
 
-// Append adds a batch of partition p with the offsets base to next-1.
+// Append adds a batch of partition p that covers the offsets base through next-1.
 func (ix Index) Append(p uint32, base, next int64, times Times, pos int64, frameLen int) {
 	e := ix.Partition(p)
 	if len(e.Refs) == 0 {
@@ -47,8 +47,7 @@ func (ix Index) Append(p uint32, base, next int64, times Times, pos int64, frame
 	e.Refs = append(e.Refs, BatchRef{Offset: base, Pos: uint32(pos), Len: uint32(frameLen)})
 }
 
-// Truncate removes the batches of p from offset on. Logs are truncated between batches
-// only.
+// Truncate removes the batches of p at and after offset. Logs are only ever truncated at batch boundaries.
 func (ix Index) Truncate(p uint32, offset int64) {
 	e := ix.Partition(p)
 	if e.TruncatedTo < 0 || offset < e.TruncatedTo {
@@ -62,14 +61,13 @@ func (ix Index) Truncate(p uint32, offset int64) {
 	e.Base, e.Next = min(e.Base, offset), min(e.Next, offset)
 }
 
-// Restart removes all batches of p, also those of older segments. The log continues at
-// offset, which may be lower or higher than before.
+// Restart removes all batches of p, including those in older segments. The log continues at offset, which may
+// be lower or higher than before.
 func (ix Index) Restart(p uint32, offset int64) {
 	ix[p] = &PartitionIndex{Base: offset, Next: offset, TruncatedTo: 0}
 }
 
-// Find returns the index in Refs of the last batch that begins at offset or before it. If
-// there is none, it returns 0.
+// Find returns the index in Refs of the last batch that starts at or before offset, or 0 if there is none.
 func (p *PartitionIndex) Find(offset int64) int {
 	i := sort.Search(len(p.Refs), func(i int) bool { return p.Refs[i].Offset > offset })
 	return max(i-1, 0)

@@ -7,18 +7,18 @@ import (
 	"io"
 )
 
-// Commit is one commit that was read back, with its undamaged frames.
+// Commit is a commit that was read back, with its undamaged frames.
 type Commit struct {
 	CommitHeader
-	Pos    int64 // of the commit header, in the segment
+	Pos    int64 // position of the commit header in the segment
 	Frames []Frame
 }
 
 // Next returns the position after the commit and its padding.
 func (c Commit) Next() int64 { return PageAlign(c.Pos + int64(c.Length)) }
 
-// Damage is a range of commits that can't be read although a later one can. So flash has
-// lost confirmed records.
+// Damage is a range of unreadable commits that is followed by a readable one, which means that the disk has
+// lost acknowledged records.
 type Damage struct {
 	SegmentID uint64
 	From, To  int64 // positions in the segment
@@ -34,16 +34,16 @@ func (d *Damage) Error() string {
 
 func (d *Damage) Unwrap() error { return d.Cause }
 
-// Scan reads the commits of the segment with header h from r, in order, and calls fn with
-// each. Frames are valid during the call only. Scan ends at the first incomplete commit,
-// before the commit with sequence number seqEnd (0 for no limit), or when fn fails. It
-// returns the position where it ended.
+// Scan reads the commits of the segment with header h from r and calls fn for each one in order. The frames
+// are valid only during the call. Scan stops at the first incomplete commit, before the commit with sequence
+// number seqEnd (0 means no limit), or when fn fails. It returns the position at which it stopped.
 //
-// An incomplete commit at the end of the journal is normal after a power cut. It was never
-// confirmed. But a commit is written only after the one before it is synced. So if there is
-// a later commit of this segment, the incomplete ones before it were confirmed. Scan then
-// calls damaged with their range. It also calls fn with the undamaged frames of the first
-// incomplete commit, and continues with the later commit.
+// An incomplete commit at the end of the journal is normal after a power failure, and was never acknowledged.
+// However, a commit is written only after the previous one has been synced, so if the segment has a later
+// commit, the incomplete ones before it were acknowledged. In that case Scan calls damaged with their range,
+// calls fn with the undamaged frames of the first of them, and continues with the later commit.
+//
+// Scan returns only errors from r and from fn. Corruption is reported through damaged.
 func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged func(*Damage)) (end int64, err error) {
 	s := scanner{r: r, use: h.Identity(), limit: int64(h.SizeBytes)}
 	pos, seq := int64(PageSize), h.FirstSeq
@@ -77,7 +77,7 @@ func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged
 	return pos, nil
 }
 
-// ioError is a read error. It does not mean that the journal ends there.
+// ioError is a read error. Unlike a parse error, it does not mean that the journal ends there.
 type ioError struct{ error }
 
 func (e ioError) Unwrap() error { return e.error }
@@ -87,24 +87,24 @@ type scanner struct {
 	use   Identity
 	limit int64
 	buf   []byte
-	// ahead has bytes that are already read, from position aheadPos on, so that a scan
-	// needs fewer reads than there are commits.
+	// ahead holds the bytes that have been read ahead, starting at position aheadPos, so that a scan does not
+	// need a read for every commit.
 	ahead    []byte
 	aheadPos int64
 }
 
-// scanAhead is the size of one read of a scan, in bytes.
+// scanAhead is the size of each read during a scan, in bytes.
 const scanAhead = 256 << 10
 
-// bytes returns n bytes at pos. They are valid until the next call. Bytes that are
-// already read are not read again.
+// bytes returns the n bytes at pos, which are valid until the next call. It does not reread bytes that are
+// already buffered.
 func (s *scanner) bytes(pos, n int64) ([]byte, error) {
 	if pos+n > s.limit {
-		return nil, fmt.Errorf("commit at %d reaches past the end of the segment", pos)
+		return nil, fmt.Errorf("commit at %d extends past the end of the segment", pos)
 	}
 	off := pos - s.aheadPos
 	if off < 0 || off > int64(len(s.ahead)) {
-		off = int64(len(s.ahead)) // none of its bytes are needed
+		off = int64(len(s.ahead)) // none of the buffered bytes are needed
 	}
 	rest := s.ahead[off:]
 	if n <= int64(len(rest)) {
@@ -125,8 +125,8 @@ func (s *scanner) bytes(pos, n int64) ([]byte, error) {
 	return s.ahead[:n], nil
 }
 
-// read returns the commit at pos, which must have the given sequence number. If a frame is
-// damaged, it returns an error and the undamaged frames.
+// read returns the commit at pos, which must have the given sequence number. If a frame is damaged, it
+// returns an error along with the undamaged frames.
 func (s *scanner) read(pos int64, seq uint64) (Commit, error) {
 	b, err := s.bytes(pos, CommitHeaderLen)
 	if err != nil {
@@ -161,8 +161,8 @@ func (s *scanner) read(pos int64, seq uint64) (Commit, error) {
 	return c, err
 }
 
-// findAfter searches for a commit at pos or later with a sequence number above seq. It
-// returns its position and sequence number; at is 0 if there is none.
+// findAfter searches for a commit at or after pos with a sequence number above seq. It returns the commit's
+// position and sequence number, or a position of 0 if there is none.
 func (s *scanner) findAfter(pos int64, seq uint64) (at int64, next uint64, err error) {
 	for ; pos+CommitHeaderLen <= s.limit; pos += PageSize {
 		b, err := s.bytes(pos, CommitHeaderLen)
@@ -176,8 +176,8 @@ func (s *scanner) findAfter(pos int64, seq uint64) (at int64, next uint64, err e
 	return 0, 0, nil
 }
 
-// FindHeader restores the header of a segment, if flash lost the page with it, from the
-// first readable commit. The lane is not known. size is the size of the file.
+// FindHeader reconstructs a segment's header from the first readable commit, for when the disk has lost the
+// header page. The lane cannot be recovered. size is the size of the file.
 func FindHeader(r io.ReaderAt, store StoreID, size int64) (h Header, ok bool) {
 	b := make([]byte, CommitHeaderLen)
 	for pos := int64(PageSize); pos+CommitHeaderLen <= size; pos += PageSize {
@@ -190,7 +190,7 @@ func FindHeader(r io.ReaderAt, store StoreID, size int64) (h Header, ok bool) {
 			continue
 		}
 		if h.FirstSeq = c.Seq; pos > PageSize {
-			h.FirstSeq-- // or lower: the commits before it are lost
+			h.FirstSeq-- // may really be lower, because the earlier commits are lost
 		}
 		return h, true
 	}

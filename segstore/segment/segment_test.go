@@ -15,7 +15,7 @@ func testHeader(id, firstSeq uint64) Header {
 	return Header{Store: StoreID{1, 2, 3}, ID: id, FirstSeq: firstSeq, SizeBytes: testSize, Lane: 1}
 }
 
-// build writes a commit for each size, with a batch of that size and a fact, to image. It returns
+// build writes one commit per size to image, each with a batch of that size and a state entry. It returns
 // their positions.
 func build(h Header, image []byte, sizes ...int) (positions []int64) {
 	var e Encoder
@@ -46,7 +46,7 @@ func scan(t *testing.T, image []byte, h Header, seqEnd uint64) (seqs []uint64, d
 	return seqs, damage, end
 }
 
-// Commits are missing or damaged after a power cut, or on a worn card.
+// Commits can be missing or damaged after a power failure or on a worn SD card.
 func TestScanDamaged(t *testing.T) {
 	h := testHeader(7, 100)
 	sizes := []int{10, 5000, 20, 9000, 30}
@@ -116,7 +116,7 @@ func TestDamagedFrame(t *testing.T) {
 	}
 }
 
-// The header page is lost, and perhaps the first commits.
+// The header page is lost, possibly along with the first commits.
 func TestFindHeader(t *testing.T) {
 	h, image := testHeader(7, 100), make([]byte, testSize)
 	at := build(h, image, 10, 10, 10)
@@ -134,8 +134,8 @@ func TestFindHeader(t *testing.T) {
 	}
 }
 
-// A file is used again for another segment. The commits of the earlier one are ignored, even at the
-// right position and with the expected sequence number.
+// When a file is reused for another segment, the earlier segment's commits are ignored, even if they are at
+// the right position and have the expected sequence number.
 func TestReusedFile(t *testing.T) {
 	image := make([]byte, testSize)
 	old := testHeader(3, 100)
@@ -151,12 +151,12 @@ func TestReusedFile(t *testing.T) {
 	}
 }
 
-// A device puts a forged commit into its payload, with the right segment ID, at a page boundary. The
-// power fails while the payload is written. Scan must not find the forged commit.
+// A device puts a forged commit with the right segment ID into its payload, at a page boundary, and the power
+// fails while the payload is being written. Scan must not find the forged commit.
 func TestForgedCommit(t *testing.T) {
 	h := testHeader(7, 100)
 	forger := h
-	forger.Store = StoreID{} // the device can't know it
+	forger.Store = StoreID{} // the device cannot know the real ID
 	forged := make([]byte, testSize)
 	build(forger, forged, 10, 10, 10)
 	image := make([]byte, testSize)
@@ -165,7 +165,7 @@ func TestForgedCommit(t *testing.T) {
 	if seqs, damage, _ := scan(t, image, h, 0); len(seqs) != 1 || damage != nil {
 		t.Errorf("commits %v, damage %v; want the first commit only", seqs, damage)
 	}
-	// With the forged store ID the commit is found, so it is complete.
+	// With the forged store ID the commit is found, which proves that the forgery is otherwise valid.
 	if seqs, _, _ := scan(t, image, forger, 0); len(seqs) != 1 || seqs[0] != 102 {
 		t.Errorf("with the forged store ID: commits %v, want 102", seqs)
 	}
@@ -298,7 +298,7 @@ func FuzzFooter(f *testing.F) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	f.Add(Footer{Trailer: Trailer{SegmentID: 1, Used: 1 << 20}, Index: randomIndex(rng, 3, 4)}.AppendTo(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		// Random input hardly ever has a valid checksum, so the parts are parsed without it too.
+		// Random input hardly ever has a valid checksum, so also parse the parts without checking it.
 		ParseFooter(b)
 		parseRefs(&PartitionIndex{}, b, uint64(len(b))/3)
 		if len(b) > TrailerLen {
@@ -333,14 +333,14 @@ func (r *countingReader) ReadAt(b []byte, off int64) (int, error) {
 	return r.Reader.ReadAt(b, off)
 }
 
-// Scan reads each byte once, since cards are slow.
+// Scan reads each byte only once, because SD cards are slow.
 func TestScanReadsEveryByteOnce(t *testing.T) {
 	const size = 8 * scanAhead
 	h := Header{ID: 1, FirstSeq: 1, SizeBytes: size}
 	image := make([]byte, size)
 	var sizes []int
 	for i := range 30 {
-		sizes = append(sizes, 1000+i*i*50) // some commits are in two reads
+		sizes = append(sizes, 1000+i*i*50) // some commits span two reads
 	}
 	build(h, image, sizes...)
 	r := &countingReader{Reader: bytes.NewReader(image)}

@@ -6,15 +6,15 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Change is a new value of a key. An empty value deletes the key.
+// Change is a new value for a key. An empty value deletes the key.
 type Change struct {
 	Key   string
 	Value []byte
-	Err   error // set by PutAll if the change was not made. If the context ended first, it may still be made
+	Err   error // set by PutAll on failure; after a context error, the change may still be applied
 }
 
-// PutAll makes changes in their order, in as few commits as possible, and returns when all are confirmed
-// or refused.
+// PutAll applies changes in order, in as few commits as possible, and waits until each has been acknowledged
+// or rejected. It sets each change's Err to one of the errors that [Table.Put] returns.
 func (t *Table) PutAll(ctx context.Context, changes []Change) {
 	if err := t.makeReady(ctx); err != nil {
 		for i := range changes {
@@ -23,7 +23,7 @@ func (t *Table) PutAll(ctx context.Context, changes []Change) {
 		return
 	}
 	reserved := 0
-	// Reserve the bytes of all changes before the first is sent. Otherwise confirmed values count twice.
+	// Reserve space for all changes before sending the first, or acknowledged values would be counted twice.
 	for i := range changes {
 		var more int
 		more, changes[i].Err = t.reserveChange(&changes[i])
@@ -58,7 +58,7 @@ func (t *Table) PutAll(ctx context.Context, changes []Change) {
 	t.awaitVisible(ctx, last)
 }
 
-// reserveChange reserves the bytes of a new value. A deletion needs none.
+// reserveChange reserves space for a new value. A deletion needs none.
 func (t *Table) reserveChange(c *Change) (more int, err error) {
 	if err := t.checkSize(c.Key, c.Value); err != nil || len(c.Value) == 0 {
 		return 0, err

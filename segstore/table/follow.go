@@ -19,25 +19,25 @@ import (
 )
 
 const (
-	readBytes     = 256 << 10       // of one read
-	checkInterval = 5 * time.Second // between checks whether segments have to be freed
+	readBytes     = 256 << 10       // per read
+	checkInterval = 5 * time.Second // how often to check whether segments need to be freed
 )
 
-// values is the content of a table up to an offset of its log. Only the goroutine that follows the
-// log changes it, with Table.mu held.
+// values is the content of a table up to some offset in its log. It is only modified by the goroutine that
+// follows the log, with Table.mu held.
 type values struct {
 	log         *segstore.Log
 	truncations uint64 // Log.Truncations when reading began
 	next        int64  // offset of the next record to read
 	byKey       map[string]entry
 	bytes       int
-	keys        []string // of byKey, sorted; nil after a key was added or deleted
+	keys        []string // sorted keys of byKey; reset to nil when a key is added or deleted
 
 	choose func(key string, old, new []byte) Choice // Config.Choose
 
-	requested int64 // the highest offset in a request: live values below it have to be rewritten
-	appended  int64 // bytes of the records since that request
-	oldest    int64 // of the live values; next: no live values
+	requested int64 // highest offset in any rewrite request; live values below it must be rewritten
+	appended  int64 // bytes appended since that request
+	oldest    int64 // offset of the oldest live value, or next if there is none
 }
 
 type entry struct {
@@ -47,7 +47,7 @@ type entry struct {
 
 func (e entry) size(key string) int { return SizeOf(key, e.value) }
 
-// set applies one record, and reports whether the value of its key has changed.
+// set applies one record and reports whether the value of its key changed.
 func (v *values) set(r *batch.Record) (changes bool) {
 	if r.Key == nil {
 		if len(r.Value) == 8 {
@@ -91,7 +91,7 @@ func choose(f func(key string, old, new []byte) Choice, key string, old, new []b
 	return choice
 }
 
-// withPrefix returns the keys that begin with prefix, sorted. Table.mu is held.
+// withPrefix returns the keys that start with prefix, sorted. Table.mu must be held.
 func (v *values) withPrefix(prefix string) []string {
 	if v.keys == nil {
 		v.keys = slices.Sorted(maps.Keys(v.byKey))
@@ -101,7 +101,7 @@ func (v *values) withPrefix(prefix string) []string {
 	return v.keys[first : first+n]
 }
 
-// findOldest sets oldest.
+// findOldest recomputes v.oldest.
 func (v *values) findOldest() {
 	v.oldest = v.next
 	for _, e := range v.byKey {
@@ -109,7 +109,7 @@ func (v *values) findOldest() {
 	}
 }
 
-// Run reads new records, and rewrites old values, until ctx ends.
+// Run reads new records and rewrites old values until ctx is canceled. It always returns nil.
 func (t *Table) Run(ctx context.Context) error {
 	tick := retry.NewTicker(checkInterval)
 	defer tick.Stop()
@@ -132,20 +132,20 @@ func (t *Table) Run(ctx context.Context) error {
 	return nil
 }
 
-// watch returns a channel that gets a value when there may be more to read.
+// watch returns a channel that receives a value when there may be more to read.
 func (t *Table) watch() (appended <-chan struct{}, unwatch func()) {
 	appended, unwatch = nil, func() {}
 	if t.c.Replicas != nil && t.c.Store.Log(t.id) == nil {
 		appended, unwatch = t.c.Replicas.Watch()
 	}
-	if log := t.c.Store.Log(t.id); log != nil { // it may have been created just now
+	if log := t.c.Store.Log(t.id); log != nil { // it may have just been created
 		unwatch()
 		return log.Watch()
 	}
 	return appended, unwatch
 }
 
-// follow reads the log up to its high watermark. It returns false if that failed.
+// follow reads the log up to its high watermark and reports whether it succeeded.
 func (t *Table) follow() bool {
 	log := t.c.Store.Log(t.id)
 	if log == nil {
@@ -184,20 +184,21 @@ func (t *Table) follow() bool {
 	return true
 }
 
-// notifyChange wakes the goroutines that wait for a change. The mutex is held.
+// notifyChange wakes the goroutines that are waiting for a change. t.mu must be held.
 func (t *Table) notifyChange() {
 	close(t.changed)
 	t.changed = make(chan struct{})
 }
 
-// skipLost skips records that flash lost if no other replica has them. It reports whether reading can continue. If
-// another replica may have the records, it fetches them and returns false: the next call of follow reads them.
+// skipLost skips records that the disk has lost and no other replica has, and reports whether reading can
+// continue. If another replica may have the records, it fetches them and returns false, leaving them for the
+// next call to follow.
 func (t *Table) skipLost(v *values, err error) bool {
 	lost, ok := errors.AsType[*segstore.CorruptError](err)
 	if !ok || t.c.Replicas != nil && t.c.Replicas.Repairer().Repair(t.id, lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
 		return false
 	}
-	t.c.Logger.Error("values of a table may be lost or old: flash lost records that no other gateway has", incident.StateLost.Attr(),
+	t.c.Logger.Error("values of a table may be lost or stale: the disk lost records that no other gateway has", incident.StateLost.Attr(),
 		"table", t.c.Name, "first", lost.FirstOffset, "last", lost.LastOffset)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -205,7 +206,7 @@ func (t *Table) skipLost(v *values, err error) bool {
 	return true
 }
 
-// read applies the records of whole batches.
+// read applies the records in a sequence of whole batches.
 func (t *Table) read(v *values, b []byte) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Lead returns the leader epoch if this gateway leads the table. For a moment after a change of the leader, two gateways
-// may lead. But Write succeeds only on the new one.
+// Lead reports whether this gateway leads the table, and in which leader epoch. Briefly after a leader
+// change, two gateways may both report that they lead, but Write succeeds only on the new leader.
 func (t *Table) Lead() (epoch int32, leads bool) {
 	if t.c.Replicas == nil {
 		return 0, true
@@ -21,8 +21,8 @@ func (t *Table) Lead() (epoch int32, leads bool) {
 	return epoch, role == replica.RoleLeader
 }
 
-// WatchLead returns a channel that gets a value when Lead may have changed, and a function that ends the subscription.
-// Without Config.Replicas, it never gets one.
+// WatchLead returns a channel that receives a value when the result of Lead may have changed, and a function
+// that cancels the subscription. If Config.Replicas is nil, the channel never receives anything.
 func (t *Table) WatchLead() (changed <-chan struct{}, end func()) {
 	if t.c.Replicas == nil {
 		return nil, func() {}
@@ -30,8 +30,9 @@ func (t *Table) WatchLead() (changed <-chan struct{}, end func()) {
 	return t.c.Replicas.Watch()
 }
 
-// AwaitEnd waits until Get returns the values of all records that are in the log now. A new leader calls it: its log has
-// all confirmed records, but it may not know yet that they are confirmed.
+// AwaitEnd waits until Get reflects all records that are currently in the log. A new leader calls it because
+// its log has all acknowledged records, but it may not yet know that they are acknowledged. It returns the
+// context's error if ctx is canceled first.
 func (t *Table) AwaitEnd(ctx context.Context) error {
 	log := t.c.Store.Log(t.id)
 	if log == nil {
@@ -41,11 +42,14 @@ func (t *Table) AwaitEnd(ctx context.Context) error {
 	return t.await(ctx, func(v *values) bool { return v.log == log && v.next >= end })
 }
 
-// Write makes changes, and returns when all are confirmed. It fails unless this gateway leads the table in this epoch:
-// see Lead. So a former leader can't replace the values of a new one, as Put could. After an error some changes may be
-// made, also later if it is an error of the context.
+// Write applies changes and waits until all are acknowledged. It fails unless this gateway leads the table in
+// the given epoch (see Lead), so unlike with Put, a previous leader cannot overwrite a new leader's values.
+// The changes may wait up to delay in order to share the write and sync of another commit.
 //
-// The changes may wait as long as delay for a commit of other records, to share its write and sync.
+// It returns [replica.ErrNotLeader] if this gateway is not the leader, [replica.ErrFencedLeaderEpoch] if it
+// leads in a different epoch, and [ErrFull] or [ErrTooLarge] if a limit is exceeded. Other errors come from
+// the context, the replica or the store. After an error, some changes may have been applied, and after a
+// context error they may still be applied later.
 func (t *Table) Write(ctx context.Context, epoch int32, delay time.Duration, changes []Change) error {
 	if err := t.makeReady(ctx); err != nil {
 		return err
@@ -86,7 +90,8 @@ func (t *Table) Write(ctx context.Context, epoch int32, delay time.Duration, cha
 	return nil
 }
 
-// encode returns batches with the changes. Each fits the smallest segment, unless a single value is larger.
+// encode encodes the changes as batches. Each batch fits in the smallest segment, unless a single value is
+// larger than that.
 func (t *Table) encode(changes []Change) (batches [][]byte, err error) {
 	c, _ := t.c.Store.Stream(t.id.Stream)
 	b := batch.NewBuilder(c.Codec)
@@ -109,8 +114,8 @@ func (t *Table) encode(changes []Change) (batches [][]byte, err error) {
 	return batches, nil
 }
 
-// submit appends batches in one commit, if this gateway leads. admit may refuse each, as replica.Append.Admit. done is called
-// for each, and must not block.
+// submit appends batches in one commit if this gateway is the leader. admit may reject individual batches,
+// like replica.Append.Admit. done is called for each batch and must not block.
 func (t *Table) submit(batches [][]byte, delay time.Duration, admit func(epoch int32, base int64) error, done func(base int64, err error)) {
 	if t.c.Replicas != nil {
 		appends := make([]*replica.Append, len(batches))

@@ -10,11 +10,12 @@ import (
 	"cistern/segstore/batch"
 )
 
-// unread has the records of the log that Run has not read, since this gateway does not know that they are confirmed.
+// unread caches the records that Run has not read yet because this gateway does not know whether they are
+// acknowledged.
 type unread struct {
 	mu     sync.Mutex
 	of     logPart
-	values map[string][][]byte // by key, in the order of the log
+	values map[string][][]byte // by key, in log order
 }
 
 type logPart struct {
@@ -23,9 +24,10 @@ type logPart struct {
 	from, to    int64
 }
 
-// Newest is like Get, but includes the records that are on this gateway's flash and may not be confirmed. A follower
-// learns that a record is confirmed only after its writer, and not before an election if the leader fails. So Get may
-// lack a confirmed value, and Newest on an in-sync replica has it, or a later one. It returns nil without a value.
+// Newest is like Get, but includes records that are on this gateway's disk and may not be acknowledged. It
+// returns nil if there is no value. A follower learns that a record is acknowledged later than its writer
+// does, and if the leader fails, not until after an election. Get may therefore miss an acknowledged value,
+// whereas Newest on an in-sync replica returns that value or a later one.
 func (t *Table) Newest(key string) []byte {
 	part := logPart{log: t.c.Store.Log(t.id)}
 	var value []byte
@@ -49,14 +51,14 @@ func (t *Table) Newest(key string) []byte {
 	return value
 }
 
-// get returns the values of a key in a part of the log. It reads each part once, since thousands of devices may connect
-// while a table has no leader.
+// get returns the values of a key in a part of the log. It reads each part only once, since thousands of
+// devices may connect while a table has no leader.
 func (u *unread) get(part logPart, key string) [][]byte {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if part != u.of {
 		u.of, u.values = part, map[string][][]byte{}
-		_ = u.read() // Run handles records that can't be read
+		_ = u.read() // Run deals with unreadable records
 	}
 	return u.values[key]
 }
@@ -82,8 +84,9 @@ func (u *unread) read() error {
 	return nil
 }
 
-// IsCommitted reports whether all values of Get are committed. After a start, Get has every record on this gateway's disk, so
-// that it works without the site. A truncation may still remove the last ones.
+// IsCommitted reports whether all values visible to Get are committed. After a restart, Get reflects every
+// record on this gateway's disk so that it works without the site, and a truncation may still remove the last
+// of them.
 func (t *Table) IsCommitted() bool {
 	t.mu.Lock()
 	log, truncations, next := t.values.log, t.values.truncations, t.values.next
@@ -97,7 +100,8 @@ func (t *Table) IsCommitted() bool {
 	return next <= log.HighWatermark() && truncations == log.Truncations()
 }
 
-// AwaitInSync waits while the table has a leader, and the replica here is not in sync with it, or until ctx ends.
+// AwaitInSync waits as long as the table has a leader that the local replica is not in sync with, or until
+// ctx is canceled.
 func (t *Table) AwaitInSync(ctx context.Context) {
 	if t.c.Replicas == nil {
 		return
@@ -118,8 +122,8 @@ func (t *Table) AwaitInSync(ctx context.Context) {
 	}
 }
 
-// AwaitCaughtUp waits until a gateway that has just started has registered with its site, and Get has all values that were
-// acknowledged before. It returns the error of ctx if that ends first.
+// AwaitCaughtUp waits until a gateway that has just started has registered with its site and Get reflects all
+// previously acknowledged values. It returns the context's error if ctx is canceled first.
 func (t *Table) AwaitCaughtUp(ctx context.Context) error {
 	if t.c.Replicas == nil {
 		return nil
@@ -142,7 +146,8 @@ func (t *Table) AwaitCaughtUp(ctx context.Context) error {
 	}
 }
 
-// siteLacksStream reports whether this gateway has registered with its site, and that has not created the table yet.
+// siteLacksStream reports whether this gateway has registered with its site and the site has not created the
+// table yet.
 func (t *Table) siteLacksStream() bool {
 	self, incarnation := t.c.Replicas.Self()
 	image := t.c.Replicas.Image()

@@ -14,13 +14,14 @@ import (
 	"cistern/segstore/replica"
 )
 
-// rewriteBytes limits a batch of rewritten values. It fits the smallest segment.
+// rewriteBytes limits a batch of rewritten values so that it fits in the smallest segment.
 const rewriteBytes = segstore.SegmentBytesMin / 2
 
-// errMoved is the reason to refuse a batch of old values: other records were appended before it.
-var errMoved = errors.New("the table has changed meanwhile")
+// errMoved rejects a batch of rewritten values because other records were appended ahead of it.
+var errMoved = errors.New("the table was changed concurrently")
 
-// role returns this gateway's role for the table's partition. Without Config.Replicas it leads.
+// role returns this gateway's role for the table's partition. If Config.Replicas is nil, it is always the
+// leader.
 func (t *Table) role() replica.Role {
 	if t.c.Replicas == nil {
 		return replica.RoleLeader
@@ -29,8 +30,8 @@ func (t *Table) role() replica.Role {
 	return role
 }
 
-// reportNeeded reports to the log which records the table needs. It returns false if that is not known,
-// because not all records that were read are confirmed.
+// reportNeeded releases the records that the table no longer needs. It returns false if that cannot be
+// determined because some of the records read are not acknowledged.
 func (t *Table) reportNeeded() bool {
 	v := t.values
 	if t.role() == replica.RoleIdle || v.next > v.log.HighWatermark() {
@@ -44,9 +45,9 @@ func (t *Table) reportNeeded() bool {
 	return true
 }
 
-// compact lets the log free replaced values: the leader requests a rewrite of the live values, and does it.
-// Call it when the log has been read up to the high watermark. If no values have to be rewritten, it only reports
-// the needed records, and only if isDue is true.
+// compact allows the log to free superseded values by having the leader request and carry out a rewrite of
+// the live values. Call it after reading the log up to the high watermark. If no values need rewriting, it
+// only releases unneeded records, and only if a periodic check is due.
 func (t *Table) compact(ctx context.Context, isDue bool) {
 	v := t.values
 	wanted := int64(0)
@@ -64,31 +65,32 @@ func (t *Table) compact(ctx context.Context, isDue bool) {
 	}
 }
 
-// rewriteInterval returns how many bytes are appended between two rewrites, if the live values have this many. A longer
-// interval takes more disk space, and a start reads more. A shorter one writes the values more often.
+// rewriteInterval returns how many bytes are appended between rewrites, given the size of the live values. A
+// longer interval uses more disk space and means more to read at startup, while a shorter one writes the
+// values more often.
 func (t *Table) rewriteInterval(live int) int64 {
 	usual := max(1<<20, 4*int64(live))
-	return max(min(usual, t.storeBytes/16), 2*int64(live)) // replaced values must not fill a small store
+	return max(min(usual, t.storeBytes/16), 2*int64(live)) // superseded values must not fill a small store
 }
 
 const (
-	requestAgain   = time.Minute // a request that is not in the log by then is repeated
+	requestAgain   = time.Minute // retry a request that has not appeared in the log by then
 	requestTimeout = time.Second // for appending a request
 )
 
-// request announces that all values below an offset are rewritten.
+// request appends a request to rewrite all values below an offset.
 func (t *Table) request(ctx context.Context, below int64) {
 	t.lastRequest, t.lastRequestAt = below, time.Now()
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	r := batch.Record{Timestamp: time.Now().UnixMilli(), Value: binary.BigEndian.AppendUint64(nil, uint64(below))}
 	if err := t.c.Records.Append(ctx, t.id, &r, nil, 0); err != nil {
-		t.c.Logger.Debug("the request to rewrite values of a table failed, and will be repeated", "table", t.c.Name, "error", err)
+		t.c.Logger.Debug("the request to rewrite values of a table failed and will be retried", "table", t.c.Name, "error", err)
 	}
 }
 
-// rewrite appends a batch with the oldest values again. When it is confirmed, or refused with errMoved, Run calls
-// rewrite for the next ones.
+// rewrite appends a batch with the oldest values again. Once the batch is acknowledged, or rejected with
+// errMoved, Run calls rewrite for the next one.
 func (t *Table) rewrite(v *values) {
 	c, _ := t.c.Store.Stream(t.id.Stream)
 	b, err := v.oldestValues(c.Codec)
@@ -105,7 +107,7 @@ func (t *Table) rewrite(v *values) {
 	}, func(int64, error) {})
 }
 
-// oldestValues returns a batch with the oldest of the values that have to be rewritten.
+// oldestValues returns a batch with the oldest of the values that need rewriting.
 func (v *values) oldestValues(codec metadata.Codec) ([]byte, error) {
 	var keys []string
 	for k, e := range v.byKey {

@@ -18,8 +18,8 @@ import (
 	"cistern/segstore/table/tabletest"
 )
 
-// TestSite compares the tables of a site with a map. Values are changed at random on all gateways, and old values
-// are rewritten, while gateways are stopped, lose power, and leaders change.
+// TestSite compares a site's tables with a map. Values are changed at random on all gateways and old values
+// are rewritten, while gateways stop, lose power and change leaders.
 func TestSite(t *testing.T) {
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -61,8 +61,8 @@ func content(t *table.Table) func(func(string, string) bool) {
 	}
 }
 
-// step makes one random change of a value or of the site. Each key is changed on one gateway only, so its changes are
-// ordered.
+// step makes one random change to a value or to the site. Each key is only changed on one gateway, so its
+// changes are ordered.
 func step(t *testing.T, s *tabletest.Site, rng *rand.Rand, want map[string]string, n int) {
 	index := rng.IntN(len(s.Gateways))
 	g := s.Gateways[index]
@@ -80,7 +80,7 @@ func step(t *testing.T, s *tabletest.Site, rng *rand.Rand, want map[string]strin
 		}
 	case kind < 3:
 		elect := metadata.Elect{Partition: s.Partition(), Node: metadata.NodeID(index + 1), PartitionEpoch: controller.AnyEpoch}
-		s.Propose(metadata.Change{Elect: &elect}) // refused if the gateway is out of sync
+		s.Propose(metadata.Change{Elect: &elect}) // rejected if the gateway is out of sync
 	case !g.IsOn():
 	case kind < 6:
 		table.Request(g.Table, t.Context(), 1<<40)
@@ -115,7 +115,7 @@ func put(t *testing.T, in *table.Table, key, value string) error {
 	return in.Put(ctx, key, []byte(value))
 }
 
-// Only the leader of an epoch can Write. AwaitEnd shows a new leader all confirmed values.
+// Only the leader of an epoch can Write. After AwaitEnd, a new leader sees all acknowledged values.
 func TestWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := tabletest.New(t, 3, table.Config{Name: "test"})
@@ -145,11 +145,11 @@ func TestWrite(t *testing.T) {
 			t.Errorf("the new leader has %v", got)
 		}
 		if err := write(0, first, "late"); !errors.Is(err, replica.ErrNotLeader) {
-			t.Errorf("write of the former leader: got %v, want ErrNotLeader", err)
+			t.Errorf("write by the previous leader: got %v, want ErrNotLeader", err)
 		}
 		third := elect(0)
 		if err := write(0, first, "late"); !errors.Is(err, replica.ErrFencedLeaderEpoch) {
-			t.Errorf("write of an earlier epoch: got %v, want ErrFencedLeaderEpoch", err)
+			t.Errorf("write in an earlier epoch: got %v, want ErrFencedLeaderEpoch", err)
 		}
 		if err := write(0, third, "3"); err != nil || third <= second {
 			t.Errorf("write in epoch %d after %d: %v", third, second, err)
@@ -157,13 +157,13 @@ func TestWrite(t *testing.T) {
 	})
 }
 
-// Newest has the values that are on flash here, also before this gateway has read them as confirmed.
+// Newest returns the values on the local disk even before this gateway has read them as acknowledged.
 func TestNewest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := tabletest.New(t, 3, table.Config{Name: "test"})
 		defer s.Close()
 		writer := s.Gateways[0].Table
-		behind := table.New(table.Config{Name: "test", Store: s.Gateways[1].Store}) // it does not run
+		behind := table.New(table.Config{Name: "test", Store: s.Gateways[1].Store}) // never run
 		for _, value := range []string{"1", "2", ""} {
 			if err := put(t, writer, "a", value); err != nil {
 				t.Fatal(err)
@@ -175,7 +175,8 @@ func TestNewest(t *testing.T) {
 	})
 }
 
-// A leader stops with a record that no follower has. After its start, Get has that value until the log is truncated.
+// A leader stops with a record that no follower has. After it restarts, Get returns that value until the log
+// is truncated.
 func TestUncommittedValueAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := tabletest.New(t, 3, table.Config{Name: "test"})

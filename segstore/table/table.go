@@ -20,12 +20,12 @@ import (
 
 // Limits of a table.
 const (
-	BytesMax      = 4 << 20  // of all live keys and values, each with entryBytes
-	ValueBytesMax = 64 << 10 // of one key and its value, by default
-	entryBytes    = 64       // memory for a key and its value, besides their bytes
+	BytesMax      = 4 << 20  // total of all live keys and values, plus entryBytes for each
+	ValueBytesMax = 64 << 10 // default limit for one key and its value
+	entryBytes    = 64       // memory overhead per key and value
 )
 
-// Errors of Put.
+// Errors returned by Put.
 var (
 	ErrFull     = errors.New("the table is full")
 	ErrTooLarge = errors.New("the value is too large for a table")
@@ -35,79 +35,79 @@ var (
 func Stream(name string) metadata.StreamConfig {
 	c := metadata.DefaultStreamConfig(metadata.TablePrefix + name)
 	c.CommitWindow = 0
-	c.RetentionTime = time.Millisecond // replaced values may be deleted at once
+	c.RetentionTime = time.Millisecond // superseded values may be deleted immediately
 	return c
 }
 
-// unconfirmedError is the error of a change that was not confirmed when its context ended.
+// unconfirmedError is returned for a change whose context was canceled before it was acknowledged.
 type unconfirmedError struct{ cause error }
 
 func (unconfirmedError) Error() string {
-	return "the change is not confirmed yet, and may still be made"
+	return "the change is not acknowledged yet, but may still be applied"
 }
 func (e unconfirmedError) Unwrap() error { return e.cause }
 
-// Records appends records to partitions. ingest.Accumulator implements it.
+// Records appends records to partitions. It is implemented by [ingest.Accumulator].
 type Records interface {
 	Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
 }
 
-// Config of a Table.
+// Config configures a Table.
 type Config struct {
-	Name     string // of the table, without prefix
+	Name     string // table name, without the stream prefix
 	Store    *segstore.Store
 	Records  Records
-	Replicas *replica.Manager // nil for a table that only this gateway has
-	BytesMax int              // 0 for the constant BytesMax
+	Replicas *replica.Manager // nil for a table that is local to this gateway
+	BytesMax int              // 0 means the package constant BytesMax
 	Logger   *slog.Logger
 
-	ValueBytesMax int // 0 for the constant ValueBytesMax
+	ValueBytesMax int // 0 means the package constant ValueBytesMax
 
-	// Make creates the table's stream before the first value is stored. If the stream exists, it does
-	// nothing. Nil if the stream is created elsewhere.
+	// Make creates the table's stream before the first value is stored, and does nothing if the stream
+	// already exists. It may be nil if the stream is created elsewhere.
 	Make func(ctx context.Context, c metadata.StreamConfig) error
 
-	// Choose decides whether a new value replaces the old value of its key. For a new key, old is empty. If the key is
-	// to be deleted, new is empty, and Replace deletes it. The result must be the same on all gateways. An equal value
-	// has to replace the old one, since live values are appended again to free segments. Without Choose, each new value
-	// replaces the old one.
+	// Choose decides whether a new value replaces the old value of its key. For a new key, old is empty. For
+	// a deletion, new is empty, and Replace deletes the key. The result must be the same on all gateways. An
+	// equal value must replace the old one, because live values are appended again to free segments. If
+	// Choose is nil, every new value replaces the old one.
 	Choose func(key string, old, new []byte) Choice
 }
 
 // Choice is the effect of a new value.
 type Choice int
 
-// The choices.
+// Possible results of Config.Choose.
 const (
 	Replace Choice = iota
-	Keep           // the old value stays
-	Remove         // the key is deleted
+	Keep           // keep the old value
+	Remove         // delete the key
 )
 
-// Table has the values of a table in this gateway's memory. Its stream may be created later.
+// Table holds the values of a table in this gateway's memory. Its stream does not have to exist yet.
 type Table struct {
 	c  Config
 	id metadata.PartitionID
 
 	mu       sync.Mutex
 	values   *values
-	changed  chan struct{} // closed when the next records are read
-	reserved int           // bytes of values that are not confirmed yet
+	changed  chan struct{} // closed when more records have been read
+	reserved int           // bytes of values that are not yet acknowledged
 	watchers map[*watcher]struct{}
 
 	unread unread // see Newest
 
-	creating chan struct{} // a lock: has a value while a Put creates the stream
-	created  chan struct{} // wakes Run when the stream was created
+	creating chan struct{} // semaphore, held while a Put creates the stream
+	created  chan struct{} // wakes Run once the stream has been created
 
-	storeBytes int64 // the store's limit
+	storeBytes int64 // the store's size limit
 
-	// The offset and time of this gateway's last request to rewrite values. Only Run uses them.
+	// The offset and time of this gateway's last rewrite request. Only used by Run.
 	lastRequest   int64
 	lastRequestAt time.Time
 }
 
-// New returns a table with the values that this gateway has on flash.
+// New returns a table loaded with the values on this gateway's disk.
 func New(c Config) *Table {
 	c.BytesMax = cmp.Or(c.BytesMax, BytesMax)
 	c.ValueBytesMax = cmp.Or(c.ValueBytesMax, ValueBytesMax)
@@ -123,23 +123,24 @@ func New(c Config) *Table {
 // Name returns Config.Name.
 func (t *Table) Name() string { return t.c.Name }
 
-// Exists reports whether the table has a stream. It is created for the first value.
+// Exists reports whether the table's stream exists. The stream is created when the first value is stored.
 func (t *Table) Exists() bool {
 	return t.c.Store.Log(t.id) != nil || t.c.Replicas != nil && t.c.Replicas.Image().Partition(t.id) != nil
 }
 
-// Leads reports whether this gateway leads the table's partition. It is for work that one gateway does for the site. For
-// a moment after a change of the leader, two gateways may lead.
+// Leads reports whether this gateway leads the table's partition. It is meant for work that one gateway does
+// on behalf of the site. Briefly after a leader change, two gateways may both report that they lead.
 func (t *Table) Leads() bool { return t.role() == replica.RoleLeader }
 
-// Usage returns the bytes that are in use, and their limit.
+// Usage returns the number of bytes in use and the limit.
 func (t *Table) Usage() (used, max int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.values.bytes + t.reserved, t.c.BytesMax
 }
 
-// SizeOf returns the bytes that a key and its value use. A key without a value uses none.
+// SizeOf returns how many bytes a key and its value count toward the limit. A key without a value counts as
+// 0.
 func SizeOf(key string, value []byte) int {
 	if len(value) == 0 {
 		return 0
@@ -147,7 +148,7 @@ func SizeOf(key string, value []byte) int {
 	return entryBytes + len(key) + len(value)
 }
 
-// Get returns the value of a key. Do not change it.
+// Get returns the value of a key. The caller must not modify it.
 func (t *Table) Get(key string) (value []byte, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -173,8 +174,11 @@ func (t *Table) Range(prefix string) iter.Seq2[string, []byte] {
 	}
 }
 
-// Put sets the value of a key, and returns when that is confirmed. An empty value deletes the key. After
-// an error of the context the value may still be set.
+// Put sets the value of a key and waits until the change is acknowledged. An empty value deletes the key.
+//
+// It returns [ErrTooLarge] if the key and value are too large and [ErrFull] if the table is full. Other
+// errors come from [Table.Create], [ingest.Accumulator.Append] or the context. After a context error, the
+// value may still be set.
 func (t *Table) Put(ctx context.Context, key string, value []byte) error {
 	if err := t.checkSize(key, value); err != nil {
 		return err
@@ -190,7 +194,7 @@ func (t *Table) Put(ctx context.Context, key string, value []byte) error {
 	return t.append(ctx, &batch.Record{Key: []byte(key), Value: value})
 }
 
-// makeReady waits until the table can take values.
+// makeReady waits until the table can accept values.
 func (t *Table) makeReady(ctx context.Context) error {
 	if err := t.Create(ctx); err != nil {
 		return err
@@ -198,9 +202,11 @@ func (t *Table) makeReady(ctx context.Context) error {
 	return t.awaitRoom(ctx)
 }
 
-// Create creates the table's stream, unless this gateway has a replica. One call at a time does it.
+// Create creates the table's stream unless this gateway already has a replica. Concurrent calls are
+// serialized. It returns the error from Config.CreateStream or the context.
 func (t *Table) Create(ctx context.Context) error {
-	// On a site of one the log exists before Make has ended, and takes no records yet.
+	// On a standalone gateway, the log exists before Config.CreateStream returns, but does not accept records
+	// yet.
 	if t.c.Make == nil || t.c.Store.Log(t.id) != nil && len(t.creating) == 0 {
 		return nil
 	}
@@ -227,7 +233,8 @@ func (t *Table) checkSize(key string, value []byte) error {
 	return nil
 }
 
-// Delete removes a key, and returns when that is confirmed.
+// Delete removes a key and waits until the change is acknowledged. It returns the same errors as [Table.Put],
+// except for ErrFull and ErrTooLarge.
 func (t *Table) Delete(ctx context.Context, key string) error {
 	if err := t.makeReady(ctx); err != nil {
 		return err
@@ -235,7 +242,7 @@ func (t *Table) Delete(ctx context.Context, key string) error {
 	return t.append(ctx, &batch.Record{Key: []byte(key)})
 }
 
-// reserve reserves the bytes by which a value is larger than the present one of its key.
+// reserve reserves the number of bytes by which a value exceeds the key's current value.
 func (t *Table) reserve(key string, value []byte) (more int, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -244,7 +251,7 @@ func (t *Table) reserve(key string, value []byte) (more int, err error) {
 		more = max(0, more-e.size(key))
 	}
 	if more > 0 && t.values.bytes+t.reserved+more > t.c.BytesMax {
-		return 0, fmt.Errorf("%w: %s has %d keys, and %d bytes are the limit", ErrFull, t.c.Name, len(t.values.byKey), t.c.BytesMax)
+		return 0, fmt.Errorf("%w: %s has %d keys and is limited to %d bytes", ErrFull, t.c.Name, len(t.values.byKey), t.c.BytesMax)
 	}
 	t.reserved += more
 	return more, nil
@@ -256,11 +263,11 @@ func (t *Table) release(size int) {
 	t.reserved -= size
 }
 
-// visibleTimeout is how long Put waits for Get to return a confirmed value. A gateway that has just joined
-// the site may have no replica yet.
+// visibleTimeout is how long Put waits for an acknowledged value to become visible to Get. A gateway that has
+// just joined the site may not have a replica yet.
 const visibleTimeout = time.Second
 
-// append appends a record, and returns when it is confirmed.
+// append appends a record and waits until it is acknowledged.
 func (t *Table) append(ctx context.Context, r *batch.Record) error {
 	done := make(completion, 1)
 	if err := t.send(ctx, r, done, 0); err != nil {
@@ -282,14 +289,14 @@ func (t *Table) send(ctx context.Context, r *batch.Record, done completion, seq 
 	return t.c.Records.Append(ctx, t.id, r, done, seq)
 }
 
-// awaitVisible waits until this gateway has read the record at an offset, for visibleTimeout at most.
+// awaitVisible waits up to visibleTimeout for this gateway to read the record at offset.
 func (t *Table) awaitVisible(ctx context.Context, offset int64) {
 	ctx, cancel := context.WithTimeout(ctx, visibleTimeout)
 	defer cancel()
 	_ = t.await(ctx, func(v *values) bool { return v.next > offset })
 }
 
-// awaitRoom waits until the leader has rewritten all values that were requested.
+// awaitRoom waits until the leader has rewritten all requested values.
 func (t *Table) awaitRoom(ctx context.Context) error {
 	if err := t.await(ctx, func(v *values) bool { return v.oldest >= v.requested }); err != nil {
 		return fmt.Errorf("the table is being compacted: %w", err)
@@ -314,12 +321,12 @@ func (t *Table) await(ctx context.Context, ok func(*values) bool) error {
 	}
 }
 
-// completion gets the answers to records.
+// completion receives the results of appended records.
 type completion chan answer
 
 type answer struct {
 	seq    uint64
-	offset int64 // -1 if not known
+	offset int64 // -1 if unknown
 	err    error
 }
 

@@ -20,7 +20,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// gateway is a gateway without a site. It has a table and another stream in the same lane.
+// gateway is a standalone gateway with a table and another stream in the same lane.
 type gateway struct {
 	t       *testing.T
 	disk    *vfstest.PowerCut
@@ -31,7 +31,7 @@ type gateway struct {
 	stop    func()
 }
 
-// mirror is a copy of a table that is made with Changes.
+// mirror is a copy of a table that is maintained through Changes.
 type mirror struct {
 	mu     sync.Mutex
 	values map[string]string
@@ -93,16 +93,16 @@ func (g *gateway) start() {
 	}
 }
 
-// fill writes records to the other stream. While flash is full, it tries again.
+// fill writes records to the other stream, retrying while the disk is full.
 func (g *gateway) fill(n int) {
-	for ; n > 0; n -= 20 { // a batch of 20 fits the small segments
+	for ; n > 0; n -= 20 { // a batch of 20 fits in the small segments
 		await.True(g.t, func() bool {
 			err := g.write(20, 1000)
 			if err != nil && !errors.Is(err, ingest.ErrFull) {
 				g.t.Fatal(err)
 			}
 			return err == nil
-		}, "room on flash")
+		}, "free disk space")
 	}
 }
 
@@ -128,8 +128,8 @@ func content(t *Table) map[string]string {
 	return m
 }
 
-// TestModel compares a table with a map, over random changes and power cuts. Other records fill flash many times, so
-// that values have to be rewritten.
+// TestModel compares a table with a map across random changes and power cuts. Other records fill the disk
+// many times over, which forces values to be rewritten.
 func TestModel(t *testing.T) {
 	seeds := uint64(4)
 	if testing.Short() {
@@ -159,13 +159,13 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// step makes one random change: of the table and want, of the other stream, or a restart.
+// step makes one random change: it modifies the table and want, writes to the other stream, or restarts.
 func (g *gateway) step(rng *rand.Rand, want map[string]string, n int) {
 	key := fmt.Sprint("key-", rng.IntN(40))
 	switch rng.IntN(20) {
 	case 0:
 		after := g.disk
-		if rng.IntN(2) == 0 { // a power cut, else a normal stop
+		if rng.IntN(2) == 0 { // a power cut; otherwise a clean shutdown
 			after = g.disk.Crash(rng.Uint64(), vfstest.Tear{Unsynced: vfstest.Mixed})
 		}
 		g.stop()
@@ -186,8 +186,8 @@ func (g *gateway) step(rng *rand.Rand, want map[string]string, n int) {
 	}
 }
 
-// Each segment has a value, and no table runs that could rewrite them. They are repacked, so the segments are freed all
-// the same, within the store's limit.
+// Every segment holds a live value, and no table is running to rewrite them. Repacking still frees the
+// segments and keeps the store within its limit.
 func TestValueInEachSegment(t *testing.T) {
 	g := &gateway{t: t, disk: vfstest.NewPowerCut()}
 	g.start()
@@ -198,7 +198,7 @@ func TestValueInEachSegment(t *testing.T) {
 	store := g.open()
 	for i := range 200 { // four times the size of the store
 		key, noise := fmt.Sprint("key-", i), make([]byte, 20_000)
-		_, _ = crand.Read(noise) // it never fails
+		_, _ = crand.Read(noise) // never fails
 		await.NoError(t, errors.Join(commit(t, store, g.table.id.Stream, key, "value"), commit(t, store, otherStream, "", string(noise))))
 		want[key] = "value"
 	}
@@ -213,7 +213,7 @@ func TestValueInEachSegment(t *testing.T) {
 	}
 }
 
-// commit appends a record to a stream while no table runs.
+// commit appends a record to a stream while no table is running.
 func commit(t *testing.T, store *segstore.Store, stream, key, value string) error {
 	b := batch.NewBuilder(metadata.CodecNone)
 	_, err := b.Append(&batch.Record{Key: []byte(key), Value: []byte(value)})
@@ -224,7 +224,7 @@ func commit(t *testing.T, store *segstore.Store, stream, key, value string) erro
 	return err
 }
 
-// Put refuses values above the table's limit. Deleted and smaller values leave room for others.
+// Put rejects values beyond the table's limit. Deleting or shrinking values frees space for others.
 func TestLimits(t *testing.T) {
 	g := &gateway{t: t, disk: vfstest.NewPowerCut()}
 	g.start()
@@ -236,7 +236,7 @@ func TestLimits(t *testing.T) {
 			t.Errorf("%s: %v, want %v", key, err, want)
 		}
 	}
-	for _, key := range []string{"a", "b", "c", "a"} { // three values, of 32 KiB in total
+	for _, key := range []string{"a", "b", "c", "a"} { // three values, 32 KiB in total
 		put(key, big, nil)
 	}
 	put("d", big, ErrFull)
@@ -248,7 +248,7 @@ func TestLimits(t *testing.T) {
 	}
 	put("e", big, nil)
 	put("f", make([]byte, ValueBytesMax), ErrTooLarge)
-	for i := 0; ; i++ { // each key counts with entryBytes
+	for i := 0; ; i++ { // each key also counts entryBytes
 		if err := g.table.Put(ctx, fmt.Sprint(i), big[:1]); err != nil {
 			if !errors.Is(err, ErrFull) {
 				t.Error(err)
@@ -261,7 +261,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// PutAll makes changes in order. Refused changes have an error.
+// PutAll applies changes in order and sets an error on those it rejects.
 func TestPutAll(t *testing.T) {
 	g := &gateway{t: t, disk: vfstest.NewPowerCut()}
 	g.start()
@@ -291,7 +291,7 @@ func TestPutAll(t *testing.T) {
 	}
 }
 
-// All values of a table that is nearly full can be replaced at once.
+// All values in a nearly full table can be replaced in one call.
 func TestReplaceAll(t *testing.T) {
 	g := &gateway{t: t, disk: vfstest.NewPowerCut()}
 	g.start()
@@ -310,7 +310,8 @@ func TestReplaceAll(t *testing.T) {
 	}
 }
 
-// On a site of one, Make stores the stream before it has a leader. Other calls wait for the end of Make.
+// On a standalone gateway, Config.CreateStream stores the stream before it has a leader. Other calls must
+// wait for it to return.
 func TestCreateWaitsForMake(t *testing.T) {
 	store, err := segstore.Open(segstore.Config{Dir: t.TempDir()})
 	await.NoError(t, err)
@@ -321,7 +322,7 @@ func TestCreateWaitsForMake(t *testing.T) {
 		ended, cancel := context.WithCancel(ctx)
 		cancel()
 		if err := table.Create(ended); !errors.Is(err, context.Canceled) {
-			t.Errorf("Create during Make: got %v, want it to wait", err)
+			t.Errorf("Create during CreateStream: got %v, want it to wait", err)
 		}
 		return nil
 	}})

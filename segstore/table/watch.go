@@ -7,14 +7,14 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// watcher collects the changed keys for one call of Changes. So a slow caller delays nothing, and needs no more
-// memory than the keys of the table.
+// watcher collects the changed keys for one call to Changes. Because it is a set, a slow caller delays
+// nothing and needs no more memory than the table's keys.
 type watcher struct {
 	keys map[string]struct{}
-	wake chan struct{} // has a value when there are keys
+	wake chan struct{} // signaled when keys is not empty
 }
 
-// notify adds a changed key to all watchers. The mutex is held.
+// notify adds a changed key to all watchers. t.mu must be held.
 func (t *Table) notify(key string) {
 	for w := range t.watchers {
 		w.keys[key] = struct{}{}
@@ -22,8 +22,8 @@ func (t *Table) notify(key string) {
 	}
 }
 
-// Changes yields all keys of the table, and then each key whose value is set, replaced or deleted, until ctx
-// ends. Get returns the value. A key that has changed several times may come once.
+// Changes yields every key in the table, followed by each key whose value is set, replaced or deleted, until
+// ctx is canceled. Use Get to read the value. Several changes to a key may be coalesced into one.
 func (t *Table) Changes(ctx context.Context) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		w := &watcher{keys: map[string]struct{}{}, wake: make(chan struct{}, 1)}

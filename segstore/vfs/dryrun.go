@@ -12,11 +12,11 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// DryRun is a file system that discards all writes, so that opening a store changes nothing. Without permission to
-// write there, it fails as a real start would.
+// DryRun is a file system that discards all writes, so that a store can be opened without changing anything.
+// If the process lacks write permission, it fails just as a real start would.
 type DryRun struct {
 	FS
-	WasLocked bool // Lock has found that another process has the lock
+	WasLocked bool // set by Lock if another process holds the lock
 
 	mu   sync.Mutex
 	made map[string]*sizeOnly
@@ -28,7 +28,7 @@ func NewDryRun(fsys FS) *DryRun { return &DryRun{FS: fsys, made: map[string]*siz
 func (*DryRun) Remove(string) error  { return nil }
 func (*DryRun) SyncDir(string) error { return nil }
 
-// Create makes a file in memory, which has a size and no content.
+// Create creates an in-memory file that tracks its size but stores no content. It never fails.
 func (d *DryRun) Create(name string) (File, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -43,7 +43,7 @@ func (d *DryRun) Rename(from, to string) error {
 	return nil
 }
 
-// MkdirAll checks whether the folder could be made, and files in it.
+// MkdirAll checks that dir, and files in it, could be created. If not, it returns a [*fs.PathError].
 func (d *DryRun) MkdirAll(dir string) error {
 	err := sys.CheckCreate(dir)
 	switch {
@@ -77,7 +77,8 @@ func (d *DryRun) Open(name string) (File, error) {
 	return unchanged{f}, nil
 }
 
-// Lock does not keep the lock. It notes whether another process has it.
+// Lock records in WasLocked whether another process holds the lock, and does not keep the lock itself. It
+// never returns [ErrLocked]; other errors come from the file system.
 func (d *DryRun) Lock(name string) (io.Closer, error) {
 	none := io.NopCloser(nil)
 	if _, err := os.Stat(name); errors.Is(err, fs.ErrNotExist) {
@@ -99,7 +100,7 @@ type unchanged struct{ File }
 func (unchanged) WriteAt(b []byte, _ int64) (int, error) { return len(b), nil }
 func (unchanged) Sync() error                            { return nil }
 
-// sizeOnly is a new file. Only its size is stored.
+// sizeOnly is a newly created file that stores only its size.
 type sizeOnly struct {
 	unchanged
 	size atomic.Int64

@@ -11,8 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// InMemory names the kind of file system of dir if it keeps files only in memory, so that a power cut deletes them
-// although they were synced. It returns "" for other file systems, and if it can't tell. dir need not exist yet.
+// InMemory returns the kind of file system that dir is on if that file system keeps files only in memory,
+// where even synced files are lost in a power failure. It returns "" for any other file system or if it
+// cannot tell. dir does not have to exist yet.
 func InMemory(dir string) string {
 	var fs unix.Statfs_t
 	err := unix.Statfs(dir, &fs)
@@ -28,8 +29,9 @@ func InMemory(dir string) string {
 	case unix.RAMFS_MAGIC:
 		return "ramfs"
 	case unix.OVERLAYFS_SUPER_MAGIC:
-		// The upper layer has no path in a container, or if the initramfs has mounted it. Then its properties have to tell:
-		// the file systems of disks that lack FIEMAP, like ZFS, have larger blocks.
+		// The upper layer's path is not visible inside a container or if the initramfs mounted it, so its
+		// properties have to decide. Disk-backed file systems that lack FIEMAP, such as ZFS, have larger
+		// blocks.
 		if isRAMDisk(upperLayer(dir)) || int(fs.Bsize) == os.Getpagesize() && lacksExtents(dir) {
 			return "an overlay file system"
 		}
@@ -40,7 +42,7 @@ func InMemory(dir string) string {
 	return ""
 }
 
-// deviceOf returns the device of a folder as "major:minor", or "" after an error.
+// deviceOf returns the device that a directory is on as "major:minor", or "" on error.
 func deviceOf(dir string) string {
 	var st unix.Stat_t
 	if unix.Stat(dir, &st) != nil {
@@ -49,13 +51,13 @@ func deviceOf(dir string) string {
 	return fmt.Sprintf("%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)))
 }
 
-// isRAMDisk reports whether a folder is on a block device of zram or brd.
+// isRAMDisk reports whether a directory is on a zram or brd block device.
 func isRAMDisk(dir string) bool {
 	link, _ := os.Readlink("/sys/dev/block/" + deviceOf(dir))
 	return strings.HasPrefix(strings.TrimPrefix(filepath.Base(link), "z"), "ram")
 }
 
-// upperLayer returns the folder to which the overlay of dir writes, or "" if that is unknown.
+// upperLayer returns the directory that dir's overlay writes to, or "" if it is unknown.
 func upperLayer(dir string) string {
 	mounts, _ := os.ReadFile("/proc/self/mountinfo")
 	if m := regexp.MustCompile(`(?m)^\d+ \d+ ` + deviceOf(dir) + ` .*,upperdir=([^,\n]+)`).FindSubmatch(mounts); m != nil {
@@ -64,8 +66,8 @@ func upperLayer(dir string) string {
 	return ""
 }
 
-// lacksExtents reports whether a new file in dir can't have blocks on a device: its file system does not know FIEMAP.
-// An overlay passes that request to its upper layer.
+// lacksExtents reports whether dir's file system does not support FIEMAP, which suggests that a new file
+// there would have no blocks on a device. An overlay forwards the request to its upper layer.
 func lacksExtents(dir string) bool {
 	f, err := os.CreateTemp(dir, ".probe")
 	if err != nil {

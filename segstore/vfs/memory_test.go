@@ -10,7 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The upper layers of the hidden overlays have no path, as in a container, or after an initramfs has mounted them.
+// The upper layers of the hidden overlays have no visible path, as in a container or after an initramfs has
+// mounted them.
 const mounts = `
 mkdir tmpfs ramfs disk lower
 mount -t tmpfs none tmpfs
@@ -38,7 +39,7 @@ func TestInMemory(t *testing.T) {
 	}
 	go func() {
 		defer close(found)
-		runtime.LockOSThread() // the thread ends with the goroutine, and its mounts with it
+		runtime.LockOSThread() // the thread exits with the goroutine, taking its mounts with it
 		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 			t.Log(err)
 			return

@@ -13,7 +13,7 @@ import (
 	"cistern/gossip/base/atomicfile"
 )
 
-// ErrLocked means that a file is locked already.
+// ErrLocked means that a file is already locked.
 var ErrLocked = errors.New("locked by another process")
 
 // OS is the real file system.
@@ -58,7 +58,7 @@ func (osFS) Lock(name string) (io.Closer, error) {
 	return f, nil
 }
 
-// osFile has the file's descriptor for fdatasync and fadvise.
+// osFile keeps the file's descriptor for use with fdatasync and fadvise.
 type osFile struct {
 	*os.File
 	fd int

@@ -19,8 +19,7 @@ func (o osFS) Free(dir string) (int64, error) {
 	return int64(st.Bavail) * int64(st.Bsize), nil
 }
 
-// Sync calls fdatasync. fsync would need a second flush, to store the new mtime in
-// the file system's journal.
+// Sync calls fdatasync. fsync would need a second flush to store the new mtime in the file system's journal.
 func (f *osFile) Sync() error {
 	for {
 		err := unix.Fdatasync(f.fd)
@@ -38,7 +37,8 @@ func (f *osFile) Allocate(size int64) error {
 	return os.NewSyscallError("fallocate", unix.Fallocate(f.fd, 0, 0, size))
 }
 
-// ReadMemory implements MemoryReader with the page cache. File systems that can't tell count as memory.
+// ReadMemory implements MemoryReader using the page cache. On a file system that cannot tell whether the data
+// is cached, it does an ordinary read.
 func (f *osFile) ReadMemory(b []byte, off int64) (ok bool, err error) {
 	n, err := unix.Preadv2(f.fd, [][]byte{b}, off, unix.RWF_NOWAIT)
 	switch err {

@@ -7,5 +7,5 @@ import "errors"
 func (osFS) Free(string) (int64, error) { return 0, errors.ErrUnsupported }
 func (*osFile) DropCache() error        { return nil }
 
-// InMemory can only tell on Linux.
+// InMemory always returns "", because detection is implemented only on Linux.
 func InMemory(string) string { return "" }

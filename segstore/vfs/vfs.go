@@ -1,26 +1,24 @@
-// Package vfs has the file operations that the journal needs: [FS] and [File].
+// Package vfs defines the file operations that the journal needs, as the interfaces [FS] and [File].
 //
-// [OS] is the real file system. Package vfstest has file systems that fail or
-// lose power, for tests.
+// [OS] is the real file system. For tests, package vfstest provides file systems that fail or lose power.
 //
-// The journal assumes only this of a device:
+// The journal makes only these assumptions about a device:
 //
-//   - Writes survive a power cut once Sync has returned nil.
-//   - After a power cut, an unsynced write may be there completely, partly (in
-//     sectors of 512 bytes) or not at all, independent of other writes.
-//   - A write changes no byte outside its own pages of 4 KiB, even if it is torn.
-//   - A new or renamed name survives once SyncDir of its folder has returned nil.
+//   - A write survives a power failure once Sync has returned nil.
+//   - After a power failure, an unsynced write may be present completely, partially (in 512-byte sectors) or
+//     not at all, independently of other writes.
+//   - A write never changes bytes outside its own 4 KiB pages, even if it is torn.
+//   - A new or renamed file keeps its name once SyncDir on its directory has returned nil.
 package vfs
 
 import "io"
 
-// PageSize is the unit in which flash and page cache are written.
+// PageSize is the unit in which the disk and the page cache are written.
 const PageSize = 4096
 
-// FS is a file system. Names are paths, as in package os.
+// FS is a file system. Names are paths, and errors are those of package os unless noted otherwise.
 type FS interface {
-	// Create creates a file for reading and writing. It fails with fs.ErrExist if
-	// the name exists.
+	// Create creates a file for reading and writing. It fails with [fs.ErrExist] if the file already exists.
 	Create(name string) (File, error)
 	// Open opens an existing file for reading and writing.
 	Open(name string) (File, error)
@@ -35,19 +33,18 @@ type FS interface {
 	SyncDir(dir string) error
 	// Free returns the free space in the file system of dir, in bytes.
 	Free(dir string) (int64, error)
-	// Lock locks a file until the lock is closed, and creates the file if needed. It
-	// fails with ErrLocked if the file is locked, by this process or another one.
+	// Lock locks a file, creating it if necessary, until the returned Closer is closed. It fails with
+	// [ErrLocked] if this or another process already holds the lock.
 	Lock(name string) (io.Closer, error)
 }
 
-// File is one open file. ReadAt and WriteAt may be called from several
-// goroutines at once.
+// File is an open file. ReadAt and WriteAt are safe for concurrent use.
 type File interface {
 	io.ReaderAt
 	io.WriterAt
 	io.Closer
-	// Sync makes earlier writes and the size durable (fdatasync). After an error, any
-	// write since the last successful Sync may be lost, even if the next Sync succeeds.
+	// Sync makes earlier writes and the file size durable (fdatasync). After an error, any write since the
+	// last successful Sync may be lost, even if the next Sync succeeds.
 	Sync() error
 	// Size returns the length in bytes.
 	Size() (int64, error)
@@ -58,18 +55,20 @@ type File interface {
 // Allocator is a File that can reserve space without writing it.
 type Allocator interface {
 	File
-	// Allocate makes an empty file size bytes long. They read as zeros, and have room on the device. Not every file system can do so.
+	// Allocate extends an empty file to size bytes, which read as zeros and are reserved on the device. Not
+	// every file system supports it.
 	Allocate(size int64) error
 }
 
-// MemoryReader is a File that can read from memory only.
+// MemoryReader is a File that can read cached data without accessing the device.
 type MemoryReader interface {
 	File
-	// ReadMemory is like ReadAt. It returns false if some of the bytes are only on the device.
+	// ReadMemory is like ReadAt but returns false if some of the bytes are only on the device.
 	ReadMemory(b []byte, off int64) (ok bool, err error)
 }
 
-// ReadMemory calls the method of f, if it has one.
+// ReadMemory calls f.ReadMemory if f is a [MemoryReader], and returns false otherwise. Errors come from the
+// file system.
 func ReadMemory(f File, b []byte, off int64) (ok bool, err error) {
 	if m, isReader := f.(MemoryReader); isReader {
 		return m.ReadMemory(b, off)

@@ -32,10 +32,10 @@ import (
 type row struct {
 	line    string
 	codes   []string   // empty for any code
-	to      []kmsg.Key // the requests, empty for any
+	to      []kmsg.Key // the request types, empty for any
 	special string     // the case in which Kafka returns the code, empty if there is no special one
-	goOn    bool       // later records arrive
-	status  string     // the cell about the status
+	goOn    bool       // later records are still delivered
+	status  string     // the text of the status column
 	quotes  []string   // the quoted texts in status
 }
 
@@ -44,10 +44,10 @@ var (
 	quotePattern = regexp.MustCompile(`"([^"]+)"`)
 )
 
-// sequenceRequests are the requests of a drain in sequence mode.
+// sequenceRequests are the request types that a drain uses in sequence mode.
 var sequenceRequests = []kmsg.Key{kmsg.Produce, kmsg.Metadata, kmsg.InitProducerID, kmsg.ListOffsets, kmsg.Fetch, kmsg.DescribeProducers, kmsg.DescribeConfigs, kmsg.CreateTopics}
 
-// readRows returns the rows about Kafka that TestAnswers tests.
+// readRows returns the Kafka rows that TestAnswers covers.
 func readRows(t *testing.T) (rows []row) {
 	t.Helper()
 	document, err := os.ReadFile("../ANSWERS.md")
@@ -82,8 +82,8 @@ func readRows(t *testing.T) (rows []row) {
 	return rows
 }
 
-// rowsFor returns the rows for a code in the response to a request. It prefers rows with both the request and
-// the code, then rows with the request, then rows with the code.
+// rowsFor returns the rows that apply to an error code in the response to a request. It prefers rows that
+// match both the request and the code, then rows that match the request, then rows that match the code.
 func rowsFor(rows []row, key kmsg.Key, code string) []row {
 	for _, want := range [][2]bool{{true, true}, {true, false}, {false, true}, {false, false}} {
 		found := slices.DeleteFunc(slices.Clone(rows), func(r row) bool {
@@ -97,7 +97,7 @@ func rowsFor(rows []row, key kmsg.Key, code string) []row {
 	return nil
 }
 
-// codes returns all error codes of Kafka, and one that Kafka does not have.
+// codes returns every Kafka error code, plus one that does not exist.
 func codes() []*kerr.Error {
 	all := []*kerr.Error{kerr.UnknownServerError, {Message: "ERROR_32767", Code: math.MaxInt16}}
 	for code := int16(1); code < 1000; code++ {
@@ -137,9 +137,9 @@ func TestDocumentedTestsExist(t *testing.T) {
 	}
 }
 
-// TestAnswers compares the effect of each error code with ANSWERS.md. The centre
-// returns the code to one type of request for some time. In the end, all records
-// that the centre accepts have arrived once, in order and with their original time.
+// TestAnswers checks the effect of each error code against ANSWERS.md. The upstream returns the code for one
+// request type for a while. Afterwards, every record that the upstream accepts must have arrived exactly
+// once, in order, and with its original timestamp.
 func TestAnswers(t *testing.T) {
 	t.Parallel()
 	rows := readRows(t)
@@ -152,7 +152,7 @@ func TestAnswers(t *testing.T) {
 			isQuick := !isThorough && (testing.Short() || key != kmsg.Produce)
 			for _, r := range found {
 				if isQuick && len(r.codes) != 1 && i%10 > 0 {
-					continue // a few codes of each row are enough
+					continue // a few codes per row are enough
 				}
 				run(t, strings.TrimSpace(key.Name()+" "+e.Message+" "+r.special), func(t *testing.T) { r.test(t, key, e) })
 			}
@@ -160,10 +160,10 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// refusedAt is the offset of the refused record, in rows about single records.
+// refusedAt is the offset of the rejected record in rows about single records.
 const refusedAt = 45
 
-// test compares the row with the behaviour of a gateway.
+// test checks that a gateway behaves as the row describes.
 func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
 	c, s, log := r.prepare(t, key, e)
 	fault := c.fake.Fault(r.faults(t, key, e, log)...)
@@ -174,7 +174,7 @@ func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
 		r.checkStopped(t, g, e, fault)
 	}
 	if fault.Hits() == 0 && e != kerr.TopicAlreadyExists {
-		t.Error("the centre never returned the code")
+		t.Error("the upstream never returned the code")
 	}
 	fault.Remove()
 	log.Fill(t, 1, 10)
@@ -190,13 +190,14 @@ func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
 	name := fmt.Sprintf("t/0@%d-%d %s", refusedAt, refusedAt, e.Message)
 	g.expectQuarantined(name)
 	if detail := g.Quarantine.Get(name).Detail; !slices.ContainsFunc(r.quotes, func(s string) bool { return strings.Contains(detail, s) }) {
-		t.Errorf("reason in the quarantine: got %s\nwant one of %q", detail, r.quotes)
+		t.Errorf("reason in the dead-letter queue: got %s\nwant one of %q", detail, r.quotes)
 	}
 }
 
 func (r *row) quarantines() bool { return strings.Contains(r.line, "quarantined") }
 
-// prepare returns a centre, and the setup of a gateway that has crashed: it then makes most types of request.
+// prepare returns an upstream and the setup of a gateway that has crashed, because such a gateway uses most
+// request types.
 func (r *row) prepare(t *testing.T, key kmsg.Key, e *kerr.Error) (c *testCentre, s setup, log *sinktest.Log) {
 	log = sinktest.NewLog("t", 0)
 	log.Bytes = 64 // so that each codec makes a batch smaller
@@ -222,11 +223,11 @@ func (r *row) prepare(t *testing.T, key kmsg.Key, e *kerr.Error) (c *testCentre,
 	return c, s, log.Fill(t, 3, 10)
 }
 
-// faults returns the faults of the centre for the row.
+// faults returns the upstream faults to inject for the row.
 func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Log) []kfake.Fault {
 	all := []kfake.Fault{{Keys: []kmsg.Key{key}, Err: e, Count: -1}}
 	arrived := strings.Contains(r.special, "has arrived")
-	if arrived { // a gateway without the right to look it up sends it again
+	if arrived { // a gateway that is not allowed to look it up sends it again
 		all = append(all, kfake.Fault{Keys: []kmsg.Key{kmsg.DescribeProducers, kmsg.ListOffsets, kmsg.Fetch}, Err: kerr.TopicAuthorizationFailed, Count: -1})
 	}
 	if key == kmsg.InitProducerID {
@@ -271,7 +272,8 @@ func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake
 	}
 }
 
-// expectTimes checks that each record at the centre has its original time, as timestamp or in the header.
+// expectTimes checks that each upstream record has its original time, either as its timestamp or in the
+// header.
 func (c *testCentre) expectTimes(log *sinktest.Log) {
 	c.t.Helper()
 	want := map[string]int64{}
@@ -292,13 +294,13 @@ func (c *testCentre) expectTimes(log *sinktest.Log) {
 			}
 		}
 		if got != want[string(r.Value)] {
-			c.t.Errorf("time of record %s at the centre: got %d, want %d", r.Value, got, want[string(r.Value)])
+			c.t.Errorf("upstream time of record %s: got %d, want %d", r.Value, got, want[string(r.Value)])
 		}
 	}
 }
 
-// TestNoAnswer: for an hour, the centre does not respond to one type
-// of request, closes the connection, or sends an empty response.
+// For an hour, the upstream handles one request type by not responding, closing the connection, or sending an
+// empty response.
 func TestNoAnswer(t *testing.T) {
 	t.Parallel()
 	for name, answer := range map[string]func(kmsg.Request) (kmsg.Response, error, bool){
@@ -338,8 +340,9 @@ func TestNoAnswer(t *testing.T) {
 	}
 }
 
-// For an hour, the centre has random faults, and the gateway sometimes crashes. One record is always refused.
-// In the end, all others have arrived once, in order and with their original time.
+// For an hour, the upstream has random faults and the gateway crashes occasionally. One record is always
+// rejected. Afterwards, all the others must have arrived exactly once, in order, and with their original
+// timestamps.
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	seeds := 8
@@ -375,8 +378,8 @@ func TestRandomFaults(t *testing.T) {
 	}
 }
 
-// addRandomFault makes the centre return an error code to one type of request, close the connection, or not
-// respond. It leaves out the codes by which the centre refuses or acknowledges a record for good.
+// addRandomFault makes the upstream handle one request type by returning an error code, closing the
+// connection, or not responding. It skips the codes that permanently reject or acknowledge a record.
 func (c *testCentre) addRandomFault(random *rand.Rand) (remove func()) {
 	key := sequenceRequests[random.IntN(len(sequenceRequests))]
 	kind := random.IntN(6)

@@ -11,25 +11,27 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// brokerSender sends the batches of all partitions to one broker. The senders of the partitions
-// queue them, and its goroutine puts them into Produce requests.
+// brokerSender sends the batches of all partitions to one broker. The per-partition senders queue batches,
+// and the brokerSender's goroutine packs them into Produce requests.
 type brokerSender struct {
 	sink   *Sink
 	node   int32
 	conn   *kafka.Conn
 	window *window
-	// lastAnswered is closed when the latest request has its response, and so all others. Only run uses it.
+	// lastAnswered is closed once the most recent request, and therefore every earlier one, has received its
+	// response. It is only used by run.
 	lastAnswered chan struct{}
 
 	mu    sync.Mutex
-	queue []*producerBatch // in the order of send
-	err   error            // the reason for the end of the connection; no batches are queued then
+	queue []*producerBatch // in the order they were passed to send
+	err   error            // why the connection closed; once set, no more batches are queued
 	lost  bool             // a request got no response
 	wake  chan struct{}
-	slots chan struct{} // one taken by each request in flight
+	slots chan struct{} // semaphore: each request in flight holds one slot
 }
 
-// send queues a batch. Its result is reported by done, even if the connection has failed.
+// send queues a batch. The result is always reported through p.done, even if the connection has already
+// failed.
 func (s *brokerSender) send(p *producerBatch) {
 	s.mu.Lock()
 	err := s.err
@@ -47,20 +49,20 @@ func (s *brokerSender) send(p *producerBatch) {
 	retry.Wake(s.wake)
 }
 
-// errHalted is the result of batches behind a failed one.
-var errHalted = errors.New("not sent, since a batch before it failed")
+// errHalted is the result of batches that follow a failed one.
+var errHalted = errors.New("not sent because an earlier batch failed")
 
-// halt stops sending batches of a sender.
+// halt stops sending the batches of the given sender.
 func (s *brokerSender) halt(of *sender) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	of.halted = true
 }
 
-// errWithdrawn is the result of batches that withdraw has removed.
+// errWithdrawn is the result of batches that were removed by withdraw.
 var errWithdrawn = errors.New("withdrawn before it was sent")
 
-// withdraw removes a sender's batches from the queue. It returns the number of its batches in flight.
+// withdraw removes a sender's batches from the queue and returns how many of its batches are still in flight.
 func (s *brokerSender) withdraw(of *sender) (unanswered int) {
 	s.mu.Lock()
 	var withdrawn []*producerBatch
@@ -82,7 +84,7 @@ func (s *brokerSender) withdraw(of *sender) (unanswered int) {
 	return unanswered
 }
 
-// end fails all queued and later batches with err.
+// end fails all queued and future batches with err.
 func (s *brokerSender) end(err error) {
 	err = fmt.Errorf("connection to broker %d: %w", s.node, err)
 	s.mu.Lock()
@@ -95,8 +97,8 @@ func (s *brokerSender) end(err error) {
 	}
 }
 
-// uplinkError returns err, or nil if the connection was
-// idle: brokers close idle connections after some minutes.
+// uplinkError returns err, or nil if the connection was idle. Brokers routinely close idle connections after
+// a few minutes.
 func (s *brokerSender) uplinkError(err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,7 +108,7 @@ func (s *brokerSender) uplinkError(err error) error {
 	return err
 }
 
-// run sends queued batches until the connection ends.
+// run sends queued batches until the connection closes.
 func (s *brokerSender) run(ctx context.Context) error {
 	for {
 		select {
@@ -124,7 +126,8 @@ func (s *brokerSender) run(ctx context.Context) error {
 	}
 }
 
-// nextBatches waits until take returns batches for a request. It also waits for the broker's throttle time.
+// nextBatches blocks until there are batches for a request and any throttle time imposed by the broker has
+// passed.
 func (s *brokerSender) nextBatches(ctx context.Context) ([]*producerBatch, error) {
 	for {
 		if err := retry.Sleep(ctx, s.conn.Throttled()); err != nil {
@@ -141,9 +144,9 @@ func (s *brokerSender) nextBatches(ctx context.Context) ([]*producerBatch, error
 	}
 }
 
-// take removes the batches of the next request from the queue, and returns them with their size. These are
-// the oldest batches of each partition at the centre, as many as fit the request and the window. A batch
-// never overtakes another one of its partition.
+// take removes the batches for the next request from the queue and returns them with their total size. It
+// picks the oldest batch of each upstream partition, as many as fit in the request and the window. A batch
+// never overtakes an earlier batch of the same partition.
 func (s *brokerSender) take() (batches []*producerBatch, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -158,14 +161,15 @@ func (s *brokerSender) take() (batches []*producerBatch, size int) {
 	full := false
 	for _, p := range s.queue {
 		to, bytes := topicPartition{p.batch.Topic, p.batch.Partition}, len(p.batch.Bytes)
-		if p.sender.isHalted() { // withdraw removes it soon
+		if p.sender.isHalted() { // withdraw is about to remove it
 			kept = append(kept, p)
 			continue
 		}
 		fits := size+bytes <= limit
 		if len(batches) == 0 {
 			fits = starved || bytes <= room
-			// Smaller batches overtake a backlog, but not for ever: only while its sender has others in flight.
+			// Smaller batches may overtake a backlog, but only while the backlog's sender has other batches
+			// in flight, so that it does not starve.
 			full = full || !fits && p.sender.unanswered == 0
 		}
 		if full || seen[to] || !fits {
@@ -183,7 +187,7 @@ func (s *brokerSender) take() (batches []*producerBatch, size int) {
 	return batches, size
 }
 
-// produce sends a Produce request with these batches.
+// produce sends the batches in one Produce request.
 func (s *brokerSender) produce(batches []*producerBatch) error {
 	var options kafka.SendOptions
 	encoded := make([]kafka.Batch, len(batches))
@@ -211,7 +215,7 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 			return
 		}
 		s.window.answered(request)
-		retry.Wake(s.wake) // the window has room again
+		retry.Wake(s.wake) // the window has space again
 		s.sink.uplink.Answered()
 		for i, p := range batches {
 			p.finish(results[i])
@@ -227,11 +231,12 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 	return err
 }
 
-// awaitTurn holds back the end of a request with batches of serial senders, until the previous request is answered. The
-// rest of the request keeps the uplink busy meanwhile. If one of these senders has halted, awaitTurn returns an error,
-// which ends the connection. That loses no response, since no other request is in flight then.
+// awaitTurn holds back the end of a request that contains batches from serial senders until the previous
+// request has received its response. Meanwhile the rest of the request keeps the uplink busy. If one of those
+// senders has halted, awaitTurn returns an error, which closes the connection. No response is lost that way,
+// because no other request is in flight by then.
 func (s *brokerSender) awaitTurn(batches []*producerBatch, previous <-chan struct{}) error {
-	<-previous // the end of the connection answers it too
+	<-previous // also closed when the connection closes
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range batches {
@@ -242,8 +247,9 @@ func (s *brokerSender) awaitTurn(batches []*producerBatch, previous <-chan struc
 	return nil
 }
 
-// setAnswered notes that batches are no longer in flight. results is nil if they got no response. A serial sender whose
-// batch was not stored halts in the same step, so that take never sees it idle before.
+// setAnswered records that batches are no longer in flight. results is nil if they got no response. A serial
+// sender whose batch was not stored is halted under the same lock, so that it never appears idle and ready
+// for its next batch.
 func (s *brokerSender) setAnswered(batches []*producerBatch, results []kafka.Produced) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

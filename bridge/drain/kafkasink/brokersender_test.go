@@ -12,8 +12,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// A request has the oldest batch of each partition, as many
-// as fit. No batch overtakes another one of its partition.
+// A request contains the oldest batch of each partition, as many as fit. No batch overtakes an earlier one of
+// the same partition.
 func TestTakeBatchesForRequest(t *testing.T) {
 	s := &brokerSender{window: newWindow(1000, time.Second), sink: &Sink{cfg: Config{RequestBytes: 100}}}
 	add := func(name string, partition int32, size int) {
@@ -40,12 +40,12 @@ func TestTakeBatchesForRequest(t *testing.T) {
 			sum += len(p.batch.Bytes)
 		}
 		if !slices.Equal(got, want) || sum != size {
-			t.Errorf("take: got %v, %d bytes; want %v", got, size, want)
+			t.Errorf("dequeue: got %v, %d bytes; want %v", got, size, want)
 		}
 	}
 }
 
-// The batches of many partitions fill a window with two requests of the same size, not with a large and a small one.
+// Batches from many partitions fill a window with two equal requests, not with a large one and a small one.
 func TestRequestLeavesHalfOfWindow(t *testing.T) {
 	s := &brokerSender{window: newWindow(1000, time.Second), sink: &Sink{cfg: Config{RequestBytes: 1000}}}
 	for partition := range int32(24) {
@@ -78,7 +78,7 @@ func TestWithdrawBatchesOfSender(t *testing.T) {
 	}
 }
 
-// In at_least_once mode, a failed batch ends its sender. Other senders continue.
+// In at_least_once mode, a failed batch halts its sender. Other senders continue.
 func TestFailedBatchHaltsSender(t *testing.T) {
 	s := &brokerSender{window: newWindow(1000, time.Second), sink: &Sink{cfg: Config{RequestBytes: 100}}, wake: make(chan struct{}, 1)}
 	halted, other := &sender{broker: s, mode: ModeAtLeastOnce}, &sender{broker: s, mode: ModeAtLeastOnce}
@@ -90,7 +90,7 @@ func TestFailedBatchHaltsSender(t *testing.T) {
 	s.send(&producerBatch{sender: halted, done: done, batch: kafka.Batch{Topic: "a"}})
 	s.send(&producerBatch{sender: other, done: done, batch: kafka.Batch{Topic: "a"}})
 	if batches, _ := s.take(); len(batches) != 1 || batches[0].sender != other {
-		t.Errorf("take: got %d batches, want one of the other sender", len(batches))
+		t.Errorf("dequeue: got %d batches, want one of the other sender", len(batches))
 	}
 	failed.fail(kerr.NotEnoughReplicas)
 	want := []error{errHalted, kerr.NotEnoughReplicas, errWithdrawn}
@@ -99,7 +99,8 @@ func TestFailedBatchHaltsSender(t *testing.T) {
 	}
 }
 
-// A duplicate record is stored, at an unknown offset. Of a duplicate batch the broker may have only the beginning.
+// A duplicate record counts as stored, at an unknown offset. A duplicate batch does not, because the broker
+// may have only its first records.
 func TestFinishBatch(t *testing.T) {
 	sink, err := New(Config{Client: kafka.Config{Brokers: []string{"kafka1:9092"}}})
 	await.NoError(t, err)

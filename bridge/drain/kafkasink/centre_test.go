@@ -28,13 +28,13 @@ import (
 	"cistern/segstore/batch"
 )
 
-// realCentre is the address (host:port) of a real cluster. Tests use it if they don't need the features of
-// kfake. If it is empty, all tests use kfake.
+// realCentre is the address (host:port) of a real cluster, which is used by tests that don't need kfake's
+// features. If it is empty, all tests use kfake.
 var realCentre = os.Getenv("CENTRAL")
 
 // virtual runs a test in virtual time, in parallel with others. With a real cluster it runs in real time.
 //
-// A test in virtual time must not use zstd: see sinktest.Log.
+// A test in virtual time must not use zstd; see sinktest.Log.
 func virtual(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	t.Parallel()
@@ -43,7 +43,7 @@ func virtual(t *testing.T, test func(*testing.T)) {
 		return
 	}
 	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(func() { time.Sleep(time.Minute) }) // virtual time, in which requests in flight arrive or time out
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // virtual time; lets requests in flight arrive or time out
 		test(t)
 	})
 }
@@ -63,7 +63,7 @@ func inEachMode(t *testing.T, test func(*testing.T, Mode)) {
 
 var modes = []Mode{ModeSequence, ModeAtLeastOnce}
 
-// releases has the versions of the cluster for the main tests.
+// releases lists the cluster versions that the main tests run against.
 var releases = map[string][]kfake.Opt{"kafka 2.8": {kfake.MaxVersions(kversion.V2_8_0())}, "latest": latest()}
 
 // latest returns no options if there is a real cluster, so that newCentre uses it.
@@ -74,7 +74,7 @@ func latest() []kfake.Opt {
 	return []kfake.Opt{kfake.MaxVersions(kversion.Stable())}
 }
 
-// isThorough enables runs that take long and seldom find a fault.
+// isThorough enables slow runs that rarely find a bug.
 var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
 
 // testCentre is the Kafka cluster of a test.
@@ -83,10 +83,10 @@ type testCentre struct {
 	seeds    []string
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	fake     *kfake.Cluster // nil for a real cluster
-	opts     []kfake.Opt    // of fake
+	opts     []kfake.Opt    // options for fake
 	realTime bool           // gateways get long timeouts
 	dropsIDs bool           // see withoutIDs
-	mode     Mode           // of gateways whose setup has none; with ModeAtLeastOnce read drops duplicates
+	mode     Mode           // default for gateways whose setup has no mode; with ModeAtLeastOnce, read drops duplicates
 }
 
 // newCentre returns the real cluster if there is one, and otherwise kfake.
@@ -98,7 +98,7 @@ func newCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
 	return fakeCentre(t, opts...)
 }
 
-// tcpCentre is newCentre for tests in real time with TCP connections.
+// tcpCentre is like newCentre, for tests that run in real time over TCP.
 func tcpCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
 	t.Helper()
 	if realCentre != "" {
@@ -109,14 +109,14 @@ func tcpCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
 	return c
 }
 
-// withoutZstd returns the request versions of a broker without zstd: see virtual.
+// withoutZstd returns the API versions of a broker that does not support zstd; see virtual.
 func withoutZstd() *kversion.Versions {
 	v := kversion.Stable()
 	v.SetMaxKeyVersion(int16(kmsg.Produce), produceZstd-1)
 	return v
 }
 
-// fakeCentre returns a kfake cluster with one broker, in a network in memory.
+// fakeCentre returns a single-broker kfake cluster on an in-memory network.
 func fakeCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
 	t.Helper()
 	if realCentre != "" {
@@ -135,7 +135,7 @@ func fakeCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
 	return c
 }
 
-// start starts the kfake cluster, also again after Close.
+// start starts the kfake cluster, or restarts it after Close.
 func (c *testCentre) start() {
 	c.t.Helper()
 	fake, err := kfake.NewCluster(c.opts...)
@@ -168,24 +168,25 @@ var names atomic.Int64
 // uniqueName returns a stream name that no other test or run uses.
 func uniqueName() string { return fmt.Sprintf("s-%d-%d", os.Getpid(), names.Add(1)) }
 
-// newLog returns a log with batches of ten records. The centre gets a topic of one partition for it.
+// newLog returns a log with batches of ten records, and creates a single-partition upstream topic for it.
 func (c *testCentre) newLog(batches int) *sinktest.Log {
 	log := sinktest.NewLog(uniqueName(), 0).Fill(c.t, batches, 10)
 	c.create(log.ID.Stream, 1)
 	return log
 }
 
-// fakeTopic returns a kfake cluster with the topic "t" of one partition, and a log for it with batches of ten records.
+// fakeTopic returns a kfake cluster with a single-partition topic "t", and a log for it with batches of ten
+// records.
 func fakeTopic(t *testing.T, batches int, opts ...kfake.Opt) (*testCentre, *sinktest.Log) {
 	return fakeCentre(t, append(opts, kfake.SeedTopics(1, "t"))...), sinktest.NewLog("t", 0).Fill(t, batches, 10)
 }
 
-// appendAt appends a batch of count records with a timestamp.
+// appendAt appends a batch of count records with the given timestamp.
 func appendAt(t testing.TB, log *sinktest.Log, count int, at time.Time) {
 	log.AppendRecords(t, count, func(r *batch.Record) { r.Timestamp = at.UnixMilli() })
 }
 
-// appendLarge appends a batch of one record, whose value can't be compressed.
+// appendLarge appends a batch of one record with an incompressible value.
 func appendLarge(t testing.TB, log *sinktest.Log, bytes int) {
 	log.AppendRecords(t, 1, func(r *batch.Record) {
 		r.Value = make([]byte, bytes)
@@ -200,24 +201,25 @@ func stored(t testing.TB, log *sinktest.Log) []byte {
 	return b
 }
 
-// fail makes the centre answer requests of these types with an error, until the fault is removed.
+// fail makes the upstream respond to the given request types with an error until the fault is removed.
 func (c *testCentre) fail(e *kerr.Error, keys ...kmsg.Key) *kfake.FaultHandle {
 	return c.fake.Fault(kfake.Fault{Keys: keys, Err: e, Count: -1})
 }
 
-// failProduce makes the centre refuse count batches for which when returns true; -1: all of them.
+// failProduce makes the upstream reject count batches that match when, or all of them if count is -1.
 func (c *testCentre) failProduce(e *kerr.Error, count int, when func(b []byte) bool) *kfake.FaultHandle {
 	return c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: e, Count: count, When: func(req kmsg.Request) bool {
 		return when == nil || when(req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records)
 	}})
 }
 
-// count counts the requests of some types.
+// count counts requests of the given types.
 func (c *testCentre) count(keys ...kmsg.Key) *kfake.FaultHandle {
 	return c.fake.Fault(kfake.Fault{Keys: keys, Observe: true, Count: -1})
 }
 
-// control lets answer handle all requests of a type. The centre handles those for which it returns nil.
+// control intercepts all requests of a type. If the handler returns nil, the upstream handles the request
+// normally.
 func (c *testCentre) control(key kmsg.Key, answer func(kmsg.Request) kmsg.Response) {
 	c.fake.ControlKey(int16(key), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		c.fake.KeepControl()
@@ -233,7 +235,7 @@ func produceResponse(req kmsg.Request, answer kmsg.ProduceResponseTopicPartition
 	return resp
 }
 
-// alter changes a topic's setting.
+// alter changes a topic config.
 func (c *testCentre) alter(topic, key, value string) {
 	c.t.Helper()
 	change := []kadm.AlterConfig{{Name: key, Value: &value}}
@@ -251,7 +253,7 @@ func (c *testCentre) remove(topic string) {
 
 func (c *testCentre) forMode(m Mode) *testCentre { c.mode = m; return c }
 
-// read returns the values of a partition at the centre, as a consumer of its mode sees them.
+// read returns the values in an upstream partition, as a consumer would see them in the cluster's mode.
 func (c *testCentre) read(topic string, partition int32) []string {
 	c.t.Helper()
 	var values []string
@@ -266,7 +268,7 @@ func (c *testCentre) read(topic string, partition int32) []string {
 	return values
 }
 
-// records returns the records of a partition at the centre.
+// records returns the records in an upstream partition.
 func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 	c.t.Helper()
 	ctx := await.Context(c.t)
@@ -282,7 +284,7 @@ func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 	for next := int64(0); next < end.Offset; {
 		fetches := client.PollFetches(ctx)
 		if err := fetches.Err(); err != nil {
-			c.t.Fatalf("reading %s/%d at the centre at offset %d of %d: %v", topic, partition, next, end.Offset, err)
+			c.t.Fatalf("reading upstream partition %s/%d at offset %d of %d: %v", topic, partition, next, end.Offset, err)
 		}
 		fetches.EachRecord(func(r *kgo.Record) {
 			next = r.Offset + 1
@@ -292,25 +294,27 @@ func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 	return records
 }
 
-// expect checks that a partition at the centre has exactly these values, in order.
+// expect checks that an upstream partition contains exactly these values, in order.
 func (c *testCentre) expect(topic string, partition int32, want []string) {
 	c.t.Helper()
 	if got := c.read(topic, partition); !slices.Equal(got, want) {
 		different := len(slices.Compact(slices.Sorted(slices.Values(got))))
-		c.t.Errorf("%s/%d at the centre: got %d records, %d different ones; want %d in order", topic, partition, len(got), different, len(want))
+		c.t.Errorf("upstream partition %s/%d: got %d records, %d distinct; want %d in order", topic, partition, len(got), different, len(want))
 	}
 }
 
-// expectAll checks that the partition of a log at the centre has its records once and in order, except those at some offsets.
+// expectAll checks that a log's upstream partition contains its records exactly once and in order, except for
+// those at the given offsets.
 func (c *testCentre) expectAll(log *sinktest.Log, except ...int64) {
 	c.t.Helper()
 	c.expect(log.ID.Stream, log.ID.Partition, log.Values(except...))
 }
 
-// othersValue begins the records of writeOthers.
+// othersValue is the prefix of the records written by writeOthers.
 const othersValue = "other"
 
-// writeOthers writes batches of one record to topic "t", as another site without an idempotent producer does.
+// writeOthers writes single-record batches to topic "t", like another site that does not use an idempotent
+// producer.
 func (c *testCentre) writeOthers(batches, bytes int) {
 	c.t.Helper()
 	client := c.client(kgo.DisableIdempotentWrite(), kgo.ProducerBatchCompression(kgo.NoCompression()))
@@ -321,8 +325,9 @@ func (c *testCentre) writeOthers(batches, bytes int) {
 	}
 }
 
-// expectReported checks that the partition of a log has its records in order, except those at some offsets, and that a record is
-// repeated only if the gateway has reported it. It ignores those of writeOthers.
+// expectReported checks that a log's upstream partition contains its records in order, except for those at
+// the given offsets, and that the gateway has reported every duplicate. It ignores records written by
+// writeOthers.
 func (c *testCentre) expectReported(log *sinktest.Log, g *gateway, except ...int64) {
 	c.t.Helper()
 	mayRepeat := map[string]bool{}
@@ -342,7 +347,8 @@ func (c *testCentre) expectReported(log *sinktest.Log, g *gateway, except ...int
 	}
 }
 
-// expectEach checks a partition at the centre that has the records of several logs: each record once, and in order for each log.
+// expectEach checks an upstream partition that is shared by several logs: each record must appear exactly
+// once, in order per log.
 func (c *testCentre) expectEach(partition int32, logs ...*sinktest.Log) {
 	c.t.Helper()
 	rest := c.read(logs[0].ID.Stream, partition)
@@ -350,12 +356,12 @@ func (c *testCentre) expectEach(partition int32, logs ...*sinktest.Log) {
 		isOwn := func(v string) bool { return strings.HasPrefix(v, l.ID.String()+"@") }
 		own := slices.DeleteFunc(slices.Clone(rest), func(v string) bool { return !isOwn(v) })
 		if !slices.Equal(own, l.Values()) {
-			c.t.Errorf("%s has %d records at the centre, want %d in order", l.ID, len(own), l.HighWatermark())
+			c.t.Errorf("%s has %d records upstream, want %d in order", l.ID, len(own), l.HighWatermark())
 		}
 		rest = slices.DeleteFunc(rest, isOwn)
 	}
 	if len(rest) > 0 {
-		c.t.Errorf("%d records at the centre are of no log", len(rest))
+		c.t.Errorf("%d upstream records belong to no log", len(rest))
 	}
 }
 
@@ -366,26 +372,27 @@ type gateway struct {
 	sink *Sink
 }
 
-// setup has the options of a gateway. The zero value has defaults.
+// setup holds the options for a gateway. The zero value selects the defaults.
 type setup struct {
-	sink       Config // its Logger and Now are those of the drain too
+	sink       Config // its Logger and Now are also used by the drain
 	state      *sinktest.State
 	quarantine *sinktest.Quarantine
 	drain      drain.Config
 	alone      bool
 	wrap       func(net.Conn) net.Conn // wraps the sink's connections if not nil
-	// batchBytes limits the preferred size of merged batches; 0: smallBatches.
+	// batchBytes limits the preferred size of merged batches. It defaults to smallBatches.
 	batchBytes int
 }
 
-// Values of setup.batchBytes. The logs of most tests are so short that the sink's own choice would be a single batch.
+// Values for setup.batchBytes. Most tests have such short logs that the sink would otherwise send a single
+// batch.
 const (
 	smallBatches = 250 // two or three stored batches
-	otherBatches = 400 // for a second gateway, which cuts in other places
+	otherBatches = 400 // for a second gateway, so that its batch boundaries differ
 	sinkDecides  = math.MaxInt32
 )
 
-// unmerged is the setup of a gateway that sends each stored batch by itself.
+// unmerged is the setup of a gateway that sends each stored batch separately.
 var unmerged = setup{batchBytes: sinktest.Unmerged}
 
 // gateway starts a gateway.
@@ -405,7 +412,7 @@ func (c *testCentre) gateway(s setup, logs ...*sinktest.Log) *gateway {
 	s.sink.Mode, s.sink.Site, s.sink.Logger = cmp.Or(s.sink.Mode, c.mode), "plant", cmp.Or(s.sink.Logger, sinktest.Logger())
 	s.drain.Logger, s.drain.Now = s.sink.Logger, s.sink.Now
 	if s.batchBytes == 0 && s.sink.Mode == ModeAtLeastOnce {
-		s.batchBytes = 2 * smallBatches // the ids double the size of the records
+		s.batchBytes = 2 * smallBatches // the IDs double the size of the records
 	}
 	sink, err := New(s.sink)
 	await.NoError(c.t, err)
@@ -423,7 +430,7 @@ func (c *testCentre) drain(s setup, logs ...*sinktest.Log) *gateway {
 	return c.gateway(s, logs...).finish(logs...)
 }
 
-// drainAndCrash drains a log with a new gateway, and returns its state without the writes that were not synced.
+// drainAndCrash drains a log with a new gateway and returns the gateway's state without its unsynced writes.
 func (c *testCentre) drainAndCrash(s setup, log *sinktest.Log) *sinktest.State {
 	c.t.Helper()
 	g := c.gateway(s, log)
@@ -460,10 +467,10 @@ func (g *gateway) expectNoReport() {
 	}
 }
 
-// expectQuarantined checks the names of all quarantined batches.
+// expectQuarantined checks the names of all batches in the dead-letter queue.
 func (g *gateway) expectQuarantined(want ...string) {
 	g.t.Helper()
 	if got := g.Quarantine.Names(); !slices.Equal(got, want) {
-		g.t.Errorf("quarantine holds %v, want %v", got, want)
+		g.t.Errorf("the dead-letter queue holds %v, want %v", got, want)
 	}
 }

@@ -19,22 +19,23 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// checkParallelism limits the connections that Check opens at a time. More TLS handshakes would not pass a satellite link within
-// kafka.DialTimeoutDefault.
+// checkParallelism limits how many connections Check opens at a time. On a satellite link, more concurrent
+// TLS handshakes would not complete within kafka.DialTimeoutDefault.
 const checkParallelism = 8
 
-// Needs is what a gateway uses at the cluster.
+// Needs lists the resources that a gateway uses in the cluster.
 type Needs struct {
-	Streams      []string       // that are drained
+	Streams      []string       // the streams that are drained
 	StatusTopic  string         // for Post; empty if the gateway sends no reports
-	Commands     kafka.NewTopic // its Name is empty if the gateway reads no commands
+	Commands     kafka.NewTopic // Name is empty if the gateway reads no commands
 	CommandGroup string
 	ViaProxy     bool // Config.Client.Dial uses a proxy
-	LiveFirst    bool // the drain has drain.OrderLiveFirst
+	LiveFirst    bool // the drain uses drain.OrderLiveFirst
 }
 
-// Check tries everything that a gateway needs from the cluster, on connections of its own, and does not need Run. It writes
-// and creates nothing. It returns soon after ctx ends, with what it has found until then.
+// Check tests everything that a gateway needs from the cluster. It opens its own connections, so Run does not
+// have to be running, and it neither writes nor creates anything. If ctx is canceled, it returns promptly
+// with the findings so far.
 func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	c := &checker{sink: s, needs: needs, probes: map[string]*probe{}}
 	cluster, findings := c.checkBootstrap(ctx)
@@ -59,7 +60,7 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	return preflight.Report{Findings: findings, Guarantee: c.guarantee()}
 }
 
-// checker is one call of Check.
+// checker holds the state of one call to Check.
 type checker struct {
 	sink   *Sink
 	needs  Needs
@@ -70,8 +71,8 @@ type checker struct {
 	choice   choice
 
 	blocked bool         // some records can't be delivered
-	caveats []string     // sentences that limit the guarantee
-	retimed human.Groups // topics by the records that get new timestamps there
+	caveats []string     // sentences that qualify the guarantee
+	retimed human.Groups // topics, grouped by which of their records get new timestamps
 }
 
 // probe is the result of connecting to one address.
@@ -82,7 +83,7 @@ type probe struct {
 	roundTrip time.Duration
 }
 
-// probeAll adds the addresses to c.probes that it lacks.
+// probeAll probes each address that is not in c.probes yet.
 func (c *checker) probeAll(ctx context.Context, addresses []string) {
 	var group errgroup.Group
 	group.SetLimit(checkParallelism)
@@ -94,7 +95,7 @@ func (c *checker) probeAll(ctx context.Context, addresses []string) {
 		c.probes[address] = p
 		group.Go(func() error { *p = c.probe(ctx, address); return nil })
 	}
-	_ = group.Wait() // there are no errors
+	_ = group.Wait() // the goroutines never return an error
 }
 
 func (c *checker) probe(ctx context.Context, address string) (p probe) {
@@ -114,18 +115,18 @@ func (c *checker) probe(ctx context.Context, address string) (p probe) {
 	return p
 }
 
-// failedStep returns the step of a connection that err belongs to.
+// failedStep returns the connection setup step at which err occurred.
 func failedStep(err error) string {
 	switch {
 	case errors.Is(err, kafka.ErrTLS):
 		return preflight.TLS
-	case errors.Is(err, kafka.ErrAuth), errors.Is(err, io.ErrUnexpectedEOF): // Kafka closes the connection of a client without a user
+	case errors.Is(err, kafka.ErrAuth), errors.Is(err, io.ErrUnexpectedEOF): // Kafka closes the connection of an unauthenticated client
 		return preflight.Authentication
 	}
 	return preflight.Connection
 }
 
-// connectFix returns the advice that the status would show for a failed connection, or "".
+// connectFix returns the hint that the status would show for a failed connection, or "" if there is none.
 func (c *checker) connectFix(err error) string {
 	fix, hasAdvice := strings.CutSuffix(c.sink.connectError(err).Error(), " ("+err.Error()+")")
 	switch {
@@ -139,7 +140,7 @@ func (c *checker) connectFix(err error) string {
 	return ""
 }
 
-// checkBootstrap connects to the configured addresses. cluster is nil if none works.
+// checkBootstrap connects to the configured addresses. cluster is nil if none of them works.
 func (c *checker) checkBootstrap(ctx context.Context) (cluster *kafka.Cluster, findings []preflight.Finding) {
 	addresses := c.sink.cfg.Client.Brokers
 	c.probeAll(ctx, addresses)
@@ -170,7 +171,8 @@ func (c *checker) checkBootstrap(ctx context.Context) (cluster *kafka.Cluster, f
 	return first.cluster, findings
 }
 
-// checkBrokers connects to each broker at its advertised address. Any of them may come to lead a partition.
+// checkBrokers connects to each broker at its advertised address, since any of them may become a partition
+// leader.
 func (c *checker) checkBrokers(ctx context.Context, cluster *kafka.Cluster) (findings []preflight.Finding) {
 	brokers := slices.SortedFunc(slices.Values(cluster.Brokers), func(a, b kafka.Broker) int { return int(a.Node) - int(b.Node) })
 	var addresses []string
@@ -199,7 +201,8 @@ func (c *checker) checkBrokers(ctx context.Context, cluster *kafka.Cluster) (fin
 	return findings
 }
 
-// reachableOnly returns the settings for a client that does not wait again for addresses that have failed.
+// reachableOnly returns a client config that fails immediately for addresses whose probe has failed, instead
+// of waiting for them again.
 func (c *checker) reachableOnly() kafka.Config {
 	cfg := c.sink.cfg.Client
 	dial := cfg.Dial
@@ -215,7 +218,8 @@ func (c *checker) reachableOnly() kafka.Config {
 	return cfg
 }
 
-// requestFailed returns the finding for an error of a request, with the drain's advice. topic may be empty.
+// requestFailed returns the finding for a failed request, with the same hint that the drain would give. topic
+// may be empty.
 func (c *checker) requestFailed(subject string, err error, topic string) preflight.Finding {
 	f := preflight.Finding{Result: preflight.Failed, Subject: subject, Text: human.OneLine(err.Error()),
 		Fix: "check the link and the brokers' logs, and run the check again"}
@@ -226,14 +230,15 @@ func (c *checker) requestFailed(subject string, err error, topic string) preflig
 	return f
 }
 
-// allowCommand returns the command that grants operations on a resource, which is given as flags of kafka-acls.sh.
+// allowCommand returns the command that grants operations on a resource. The resource is given as
+// kafka-acls.sh flags.
 func (c *checker) allowCommand(resource string, operations ...string) string {
 	command := c.sink.fillIn(allow, requestInfo{}) + "--operation " + strings.Join(operations, " --operation ") + " " + resource + "`"
 	return c.sink.cfg.Client.PermissionFix(command)
 }
 
-// checkProducerIDs checks the permission IdempotentWrite. Since Kafka 2.8, which also brought DescribeProducers, Write on a topic
-// is enough (KIP-679).
+// checkProducerIDs checks the IdempotentWrite permission. Since Kafka 2.8, which also introduced
+// DescribeProducers, Write on a topic is sufficient (KIP-679).
 func (c *checker) checkProducerIDs(ctx context.Context) []preflight.Finding {
 	_, isRecent := c.versions[kmsg.DescribeProducers]
 	if isRecent || c.blocked || c.choice.mode != ModeSequence {
@@ -246,7 +251,7 @@ func (c *checker) checkProducerIDs(ctx context.Context) []preflight.Finding {
 	return nil
 }
 
-// checkGroups checks the permissions for the consumer groups that hold leases, and the position of the commands.
+// checkGroups checks the permissions on the consumer groups that store the leases and the command offsets.
 func (c *checker) checkGroups(ctx context.Context) (findings []preflight.Finding) {
 	if c.choice.mode == ModeSequence {
 		f := c.checkGroup(ctx, groupPrefix+"flow/0", "lease groups", "records of a long outage arrive twice if two gateways drain them")
@@ -264,7 +269,8 @@ func (c *checker) checkGroups(ctx context.Context) (findings []preflight.Finding
 	return findings
 }
 
-// checkGroup checks the permission for a group whose name begins with groupPrefix. effect is what happens without it.
+// checkGroup checks the permission on a group whose name starts with groupPrefix. effect describes what
+// happens without it.
 func (c *checker) checkGroup(ctx context.Context, group, subject, effect string) preflight.Finding {
 	switch err := c.client.CheckGroup(ctx, group); {
 	case err == nil:
@@ -277,9 +283,9 @@ func (c *checker) checkGroup(ctx context.Context, group, subject, effect string)
 	}
 }
 
-const unknownCaveat = "This assumes that what is marked as unknown above is in order."
+const unknownCaveat = "This assumes that everything marked as unknown above is fine."
 
-// guarantee returns preflight.Report.Guarantee.
+// guarantee returns the text for preflight.Report.Guarantee.
 func (c *checker) guarantee() string {
 	var text string
 	order := "ordered per partition"

@@ -24,7 +24,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// checkCase is a cluster, and what Check has to say about it.
+// checkCase describes a cluster and what Check should report about it.
 type checkCase struct {
 	opts    []kfake.Opt
 	prepare func(*testCentre, *Config)
@@ -32,7 +32,7 @@ type checkCase struct {
 	want    []string // patterns for the findings, each as "result subject: text fix: fix", and "Guarantee: text"
 }
 
-// run checks the cluster for the stream t, reports and commands, and fails if that changes anything.
+// run checks the cluster for stream t, reports and commands, and fails if the check modifies anything.
 func (test checkCase) run(t *testing.T, c *testCentre) {
 	cfg := Config{Client: kafka.Config{Brokers: c.seeds[:1], Dial: c.dial}, CreateTopics: true}
 	if test.prepare != nil {
@@ -54,7 +54,7 @@ func (test checkCase) run(t *testing.T, c *testCentre) {
 	defer cancel()
 	r := sink.Check(ctx, Needs{Streams: []string{"t"}, StatusTopic: "status", Commands: kafka.NewTopic{Name: "commands", Partitions: 1}, CommandGroup: "cistern/orders:a"})
 	if ctx.Err() != nil {
-		t.Error("the check has run into its time limit")
+		t.Error("the check hit its time limit")
 	}
 	var text strings.Builder
 	for _, f := range r.Findings {
@@ -73,13 +73,13 @@ func (test checkCase) run(t *testing.T, c *testCentre) {
 		t.Errorf("the worst result is %s, want %s:\n%s", got, test.worst, &text)
 	}
 	if n := writes.Hits(); n > 0 {
-		t.Errorf("the check has sent %d requests that may change the cluster", n)
+		t.Errorf("the check sent %d requests that may change the cluster", n)
 	}
 }
 
 func TestCheckConnections(t *testing.T) {
 	threeBrokers := []kfake.Opt{kfake.Ports(9092, 9093, 9094)}
-	// divert replaces the dial to addresses with a suffix.
+	// divert replaces the dial function for addresses with the given suffix.
 	divert := func(suffix string, dial func(context.Context) (net.Conn, error)) func(*testCentre, *Config) {
 		return func(c *testCentre, cfg *Config) {
 			cfg.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -130,7 +130,7 @@ func TestCheckConnections(t *testing.T) {
 	}
 }
 
-// With several topics, the guarantee says where which records get new timestamps.
+// With several topics, the guarantee says which records get new timestamps in which topics.
 func TestGuaranteeNamesTopics(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := fakeCentre(t, kfake.SeedTopics(1, "a", "b", "c", "d"))
@@ -218,7 +218,7 @@ func TestCheckTopics(t *testing.T) {
 	}
 }
 
-// Each permission that is missing is named, with the command that grants it.
+// Each missing permission is reported with the command that grants it.
 func TestCheckPermissions(t *testing.T) {
 	topic := func(name string, op kmsg.ACLOperation) kfake.ACL {
 		return kfake.ACL{Resource: kmsg.ACLResourceTypeTopic, Name: name, Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: op, Allow: true}
@@ -231,7 +231,7 @@ func TestCheckPermissions(t *testing.T) {
 	for missing, test := range map[string]checkCase{
 		"nothing":  {want: []string{`ok topic t: allows Write and Read`, `ok lease groups`, `ok command group`, `Guarantee: exactly-once, ordered per partition\.$`}},
 		"write":    {worst: preflight.Failed, want: []string{"FAILED topic t: does not allow Write fix: .*User:u --operation Write --topic t`", `Guarantee: none`}},
-		"read":     {worst: preflight.Warning, want: []string{"warning topic t: does not allow Read, .*no-lookups fix: .*--operation Read --topic t`", `Guarantee: at-least-once`}},
+		"read":     {worst: preflight.Warning, want: []string{"warning topic t: does not allow Read, .*no-lookups fallback fix: .*--operation Read --topic t`", `Guarantee: at-least-once`}},
 		"settings": {worst: preflight.Warning, want: []string{`warning topic t: .* fix: .*--operation DescribeConfigs`, `Guarantee: exactly-once.*7 days`}},
 		"create":   {worst: preflight.Failed, want: []string{`FAILED topic t: .* fix: .*--create --topic t .*--operation Create`}},
 		"status":   {worst: preflight.Failed, want: []string{`FAILED topic status: .*cistern fleet.* fix: .*--operation Write`, `Guarantee: exactly-once`}},

@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// permission is an operation on a topic, with its name in kafka-acls.sh.
+// permission is an operation on a topic, together with its name in kafka-acls.sh.
 type permission struct {
 	op   kmsg.ACLOperation
 	name string
@@ -31,14 +31,15 @@ var (
 
 const noReadCaveat = "Without Read, a gateway can't find out after a crash which records have arrived, and reports possible duplicates."
 
-// topicCheck checks one topic. The checks of all topics run in parallel, so they only read their checker.
+// topicCheck checks one topic. All topics are checked in parallel, so a topicCheck must not modify its
+// checker.
 type topicCheck struct {
 	checker    *checker
 	topic      kafka.NewTopic // as the gateway would create it
-	command    string         // creates it by hand; lacks the closing backquote
+	command    string         // creates the topic manually; the closing backquote is omitted
 	needs      []permission
-	hasRecords bool   // it is neither for reports nor for commands
-	effect     string // of a failure, if it has no records
+	hasRecords bool   // a topic for records, rather than for reports or commands
+	effect     string // the consequence of a failure, for topics that are not for records
 
 	findings []preflight.Finding
 	caveats  []string
@@ -54,7 +55,7 @@ func (c *checker) checkTopics(ctx context.Context) (findings []preflight.Finding
 	for _, t := range all {
 		group.Go(func() error { t.run(ctx); return nil })
 	}
-	_ = group.Wait() // there are no errors
+	_ = group.Wait() // the goroutines never return an error
 	for _, t := range all {
 		findings = append(findings, t.findings...)
 		if !t.hasRecords {
@@ -101,7 +102,7 @@ func (t *topicCheck) add(result preflight.Result, text, fix string) {
 	t.findings = append(t.findings, preflight.Finding{Result: result, Subject: "topic " + t.topic.Name, Text: text, Fix: fix})
 }
 
-// fail adds the finding for an error that keeps the gateway from using the topic.
+// fail adds the finding for an error that prevents the gateway from using the topic.
 func (t *topicCheck) fail(err error) {
 	f := t.checker.requestFailed("", err, t.topic.Name)
 	t.block(f.Text, f.Fix)
@@ -137,8 +138,8 @@ func (t *topicCheck) run(ctx context.Context) {
 	}
 }
 
-// denyAll adds the finding for a topic that the user may not describe, which Read and Write would imply. Kafka does not reveal
-// whether it exists.
+// denyAll adds the finding for a topic that the user is not allowed to describe. Read and Write both imply
+// Describe, so the user has neither. Kafka does not reveal whether the topic exists.
 func (t *topicCheck) denyAll() {
 	var names []string
 	for _, p := range t.needs {
@@ -154,7 +155,8 @@ func (t *topicCheck) denyAll() {
 	t.block("does not allow "+user+" to read, write or describe it", t.allowCommand(names...))
 }
 
-// checkPermissions checks t.needs. Brokers that don't list permissions show Read only on a Fetch, and Write only on a write.
+// checkPermissions checks t.needs. On brokers that don't list permissions, Read can only be tested with a
+// Fetch, and Write only by writing.
 func (t *topicCheck) checkPermissions(ctx context.Context, details *kafka.TopicDetails) {
 	var allowed, denied, unknown []string
 	for _, p := range t.needs {
@@ -183,7 +185,7 @@ func (t *topicCheck) checkPermissions(ctx context.Context, details *kafka.TopicD
 	}
 	text, fix := "does not allow "+strings.Join(denied, " and "), t.allowCommand(denied...)
 	if t.hasRecords && !slices.Contains(denied, mayWrite.name) {
-		t.add(preflight.Warning, text+", so the gateway uses the fallback no-lookups", fix)
+		t.add(preflight.Warning, text+", so the gateway uses the no-lookups fallback", fix)
 		t.caveats = append(t.caveats, noReadCaveat)
 	} else {
 		t.block(text, fix)
@@ -200,7 +202,7 @@ func (t *topicCheck) tryRead(ctx context.Context, leader int32) error {
 	return err
 }
 
-// checkCreate checks whether the gateway could create the missing topic, and with which settings.
+// checkCreate checks whether the gateway could create the missing topic, and with what config.
 func (t *topicCheck) checkCreate(ctx context.Context) {
 	byHand := t.command + "`"
 	if !t.checker.sink.cfg.CreateTopics {
@@ -213,7 +215,7 @@ func (t *topicCheck) checkCreate(ctx context.Context) {
 	switch {
 	case err == nil && t.hasRecords:
 		t.describeNew(applied)
-	case err == nil, errors.Is(err, kerr.TopicAlreadyExists): // a running gateway may have been faster
+	case err == nil, errors.Is(err, kerr.TopicAlreadyExists): // a running gateway may have just created it
 		t.add(preflight.OK, "does not exist yet; the gateway will create it", "")
 	case errors.Is(err, kafka.ErrTooOld):
 		t.add(preflight.Unknown, "does not exist yet, and the brokers have no CreateTopics request; they may create it automatically", "")
@@ -227,7 +229,7 @@ func (t *topicCheck) checkCreate(ctx context.Context) {
 	}
 }
 
-// describeNew adds the finding for a topic for records that the cluster would create with these settings.
+// describeNew adds the finding for a record topic that the cluster would create with the given config.
 func (t *topicCheck) describeNew(applied []kafka.Setting) {
 	const text = "does not exist yet; the gateway will create it"
 	config, hasRetention := createdConfig(applied)
@@ -245,7 +247,7 @@ func (t *topicCheck) describeNew(applied []kafka.Setting) {
 	}
 }
 
-// checkExisting checks the replicas and the settings of a topic.
+// checkExisting checks the replicas and config of an existing topic.
 func (t *topicCheck) checkExisting(ctx context.Context, details *kafka.TopicDetails) {
 	if !details.Led() {
 		t.fail(kerr.LeaderNotAvailable)
@@ -303,13 +305,13 @@ func (t *topicCheck) warnOfUnreadableSettings() {
 	t.retimed = append(t.retimed, assumedTooOld)
 }
 
-// checkSize checks the topic's size limit for a batch, which is 0 if the brokers don't report it.
+// checkSize checks the topic's batch size limit, which is 0 if the brokers don't report it.
 func (t *topicCheck) checkSize(limit int64) {
 	switch {
 	case limit == 0:
 		t.add(preflight.Unknown, "its size limit: the brokers don't report it", "")
 	case limit < metadata.BatchBytesMax:
-		t.add(preflight.Warning, fmt.Sprintf("accepts batches of up to %s bytes (max.message.bytes); a larger record goes to the dead-letter queue (quarantine)", human.Count(limit)),
+		t.add(preflight.Warning, fmt.Sprintf("accepts batches of up to %s bytes (max.message.bytes); a larger record goes to the dead-letter queue", human.Count(limit)),
 			t.alterCommand(fmt.Sprintf("max.message.bytes=%d", metadata.BatchBytesMax)))
 	default:
 		t.add(preflight.OK, fmt.Sprintf("accepts batches of up to %s bytes", human.Count(limit)), "")
@@ -343,8 +345,8 @@ func (t *topicCheck) checkRetention(config kafka.TopicConfig) {
 	t.retimed = append(t.retimed, olderThan(times.AgeMax))
 }
 
-// checkFuture checks how the topic treats records that are dated in the future. Kafka 4 has a limit by default. It affects
-// only records from a wrong clock, so it is no reason for a warning.
+// checkFuture checks how the topic treats records with timestamps in the future. Kafka 4 limits these by
+// default. The limit only affects records stamped by a wrong clock, so it does not warrant a warning.
 func (t *topicCheck) checkFuture(config kafka.TopicConfig) {
 	if config.AheadMax == 0 || config.LogAppendTime {
 		return
@@ -356,7 +358,7 @@ func (t *topicCheck) checkFuture(config kafka.TopicConfig) {
 
 func olderThan(limit time.Duration) string { return "records that are older than " + limitText(limit) }
 
-// limitText formats a limit for timestamps, which is usually a whole number of days or hours.
+// limitText formats a timestamp limit, which is usually a whole number of days or hours.
 func limitText(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
@@ -368,10 +370,10 @@ func limitText(d time.Duration) string {
 	return human.Age(d)
 }
 
-// timestampsCaveat returns one sentence about the records that get new timestamps, or "" if none do. If there are several
-// topics, it says which.
+// timestampsCaveat returns a sentence describing which records get new timestamps, or "" if none do. If there
+// are several topics, it names the affected ones.
 func (c *checker) timestampsCaveat() string {
-	const effect = "get new timestamps, and keep their own in the header cistern.time"
+	const effect = "get new timestamps, and keep the original in the header cistern.time"
 	var all []string
 	for records, topics := range c.retimed.All() {
 		switch {

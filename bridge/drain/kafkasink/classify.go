@@ -9,14 +9,14 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// classify returns err as a *drain.Error with its kind.
-// Error codes without an entry in denied are retried.
+// classify wraps err in a *drain.Error of the appropriate kind. Error codes that are not in the denied table
+// are retried.
 func classify(err error) error { return classifyBy(err, denied) }
 
-// classifyProduce is classify for a batch in a Produce request.
+// classifyProduce is like classify, for the result of a batch in a Produce request.
 func classifyProduce(err error) error { return classifyBy(err, produced, denied) }
 
-// classifyBy uses the first table that has the error's code.
+// classifyBy takes the kind from the first table that contains the error's code.
 func classifyBy(err error, tables ...map[int16]drain.ErrorKind) error {
 	if _, done := errors.AsType[*drain.Error](err); done || err == nil {
 		return err
@@ -36,10 +36,10 @@ func classifyBy(err error, tables ...map[int16]drain.ErrorKind) error {
 	return &drain.Error{Kind: drain.Retry, Reason: ke.Message, Err: err}
 }
 
-// isFinal reports whether err is an error code that Kafka does not call retriable.
+// isFinal reports whether err is an error code that Kafka does not consider retriable.
 func isFinal(err error) bool { return kafka.Code(err) != "" && !kerr.IsRetriable(err) }
 
-// produced has the kinds for a batch in a Produce request.
+// produced maps the error codes for a batch in a Produce request to their kinds.
 var produced = map[int16]drain.ErrorKind{
 	kerr.OutOfOrderSequenceNumber.Code: drain.Misplaced,
 	kerr.DuplicateSequenceNumber.Code:  drain.Misplaced, // see producerBatch.isDuplicate
@@ -56,21 +56,21 @@ var produced = map[int16]drain.ErrorKind{
 
 	kerr.CorruptMessage.Code: drain.Corrupt,
 
-	// The drain gets these two, InvalidRequest and UnsupportedVersion
-	// only if no other codec helps: see mayRefuseCodec.
+	// These two, like InvalidRequest and UnsupportedVersion, only reach the drain if switching codecs does
+	// not help; see mayRefuseCodec.
 	kerr.UnsupportedCompressionType.Code:  drain.Denied,
 	kerr.UnsupportedForMessageFormat.Code: drain.Denied,
 	kerr.InvalidRequiredAcks.Code:         drain.Denied,
 }
 
-// own has the codes that refuse a record for its own size. INVALID_RECORD is not among them: a topic that checks
-// a schema may return it for all records.
+// own contains the codes that reject a record because of its own size. INVALID_RECORD is not one of them,
+// because a topic that validates a schema may return it for every record.
 var own = map[int16]bool{
 	kerr.MessageTooLarge.Code:    true,
 	kerr.RecordListTooLarge.Code: true,
 }
 
-// denied has the codes that only an operator can end, for any request.
+// denied contains the codes, for any request type, that only an operator can resolve.
 var denied = map[int16]drain.ErrorKind{
 	kerr.TopicAuthorizationFailed.Code:   drain.Denied,
 	kerr.ClusterAuthorizationFailed.Code: drain.Denied,

@@ -12,33 +12,37 @@ import (
 )
 
 const (
-	// clockAgeMax is how long the centre's time is used after it was learned. The centre's clock may be corrected too.
+	// clockAgeMax is how long an observation of the upstream's time remains valid. It expires because the
+	// upstream's clock may be corrected as well.
 	clockAgeMax = time.Hour
-	// aheadAssumed is message.timestamp.after.max.ms of topics whose settings can't be read: the default of Kafka 4.
+	// aheadAssumed is the message.timestamp.after.max.ms assumed for topics whose config can't be read. It is
+	// the default in Kafka 4.
 	aheadAssumed = time.Hour
-	// hoursGuessedMax limits the guesses of how many hours the clock is ahead. This covers a wrong time zone. A wrong guess
-	// of years would be accepted, and retention would delete the records at once.
+	// hoursGuessedMax is the largest number of hours by which the sink will guess that its clock is ahead,
+	// which is enough to cover a wrong time zone. A guess that was years too early would be accepted, and
+	// retention would then delete the records immediately.
 	hoursGuessedMax = 24
-	// currentWithin is the distance from the present time within which a timestamp counts as that time.
+	// currentWithin is how close a timestamp must be to the current time to count as current.
 	currentWithin = 2 * time.Second
 )
 
-// centreClock is the time of the centre, as far as it is known. It runs with the monotonic clock, so it stays right when
-// the gateway's clock is set. Its sources are refusals of timestamps, and the times of arrival of posts.
+// centreClock is the best available estimate of the upstream's time. It advances with the monotonic clock, so
+// it stays correct when the gateway's clock is set. It learns from timestamp rejections and from the arrival
+// times of posts.
 type centreClock struct {
 	own func() time.Time // the gateway's clock
 
 	mu        sync.Mutex
-	time      int64     // of the centre at learnedAt, in ms since 1970
-	learnedAt time.Time // zero: never
-	guess     int       // hours by which time was guessed; 0: the centre has reported it
-	isTested  bool      // the centre has reported time, or has stored a batch since the guess
-	arrival   int64     // of the last post, by the centre's clock, in ms since 1970
-	arrivalAt time.Time // when its answer came; zero: never
+	time      int64     // upstream time at learnedAt, in Unix milliseconds
+	learnedAt time.Time // zero if never
+	guess     int       // the guessed offset in hours, or 0 if the upstream reported time
+	isTested  bool      // the upstream reported time, or has stored a batch since the guess
+	arrival   int64     // upstream time at which the last post arrived, in Unix milliseconds
+	arrivalAt time.Time // when the response to that post was received; zero if never
 }
 
-// ahead returns by how much the gateway's clock is ahead of the centre's, or 0 if that is not known. isTested is false
-// for a guess that the centre has not accepted yet.
+// ahead returns how far the gateway's clock is ahead of the upstream's, or 0 if unknown. isTested is false
+// for a guess that the upstream has not accepted yet.
 func (c *centreClock) ahead() (by time.Duration, isTested bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -49,27 +53,27 @@ func (c *centreClock) ahead() (by time.Duration, isTested bool) {
 	return c.own().Sub(time.UnixMilli(c.time).Add(age)), c.isTested
 }
 
-// now returns the centre's time, or the gateway's if that is not known.
+// now returns the upstream's time, or the gateway's if it is unknown.
 func (c *centreClock) now() time.Time {
 	by, _ := c.ahead()
 	return c.own().Add(-by)
 }
 
-// isCurrent reports whether all timestamps of a batch are the centre's present time.
+// isCurrent reports whether all timestamps in a batch match the upstream's current time.
 func (c *centreClock) isCurrent(h *batch.Header) bool {
 	now := c.now()
 	return now.Sub(time.UnixMilli(h.BaseTimestamp)).Abs() < currentWithin && now.Sub(time.UnixMilli(h.MaxTimestamp)).Abs() < currentWithin
 }
 
-// set sets the centre's time, in ms since 1970.
+// set sets the upstream's time, in Unix milliseconds.
 func (c *centreClock) set(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.time, c.learnedAt, c.guess, c.isTested = ms, time.Now(), 0, true
 }
 
-// noteArrival learns from the time of arrival of a post. The answer may have taken some seconds, so a small difference
-// is ignored.
+// noteArrival updates the clock from the arrival time of a post. Small differences are ignored, because the
+// response may have taken several seconds.
 func (c *centreClock) noteArrival(ms int64) {
 	c.mu.Lock()
 	c.arrival, c.arrivalAt = ms, time.Now()
@@ -80,8 +84,8 @@ func (c *centreClock) noteArrival(ms int64) {
 	}
 }
 
-// CentreTime returns the time of the centre, from the arrival of the last post. It is behind by the time that the answer took.
-// ok is false before the first post of this process.
+// CentreTime returns the upstream's time, based on the arrival time of the last post. It lags by the time the
+// response spent in transit. ok is false until this process has made a post.
 func (s *Sink) CentreTime() (now time.Time, ok bool) {
 	c := &s.clock
 	c.mu.Lock()
@@ -89,18 +93,19 @@ func (s *Sink) CentreTime() (now time.Time, ok bool) {
 	return time.UnixMilli(c.arrival).Add(time.Since(c.arrivalAt)), !c.arrivalAt.IsZero()
 }
 
-// noteStored notes that the centre has stored a batch.
+// noteStored records that the upstream has stored a batch.
 func (c *centreClock) noteStored() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.isTested = true
 }
 
-// guessEarlier moves the time back by an hour, after the centre has refused it without reporting its own. former is the
-// result of ahead when the batch was sent. After hoursGuessedMax the guesses begin again.
+// guessEarlier moves the estimate back by an hour, after the upstream has rejected it without reporting its
+// own time. The argument is what ahead returned when the batch was sent. After hoursGuessedMax guesses, it
+// starts over.
 func (c *centreClock) guessEarlier(former time.Duration) {
 	if by, _ := c.ahead(); (by - former).Abs() >= currentWithin {
-		return // another refusal has changed it
+		return // another rejection has already changed it
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -111,9 +116,10 @@ func (c *centreClock) guessEarlier(former time.Duration) {
 	c.time, c.learnedAt, c.isTested = c.own().Add(-time.Duration(c.guess)*time.Hour).UnixMilli(), time.Now(), false
 }
 
-// brokerTime returns a broker's time, in ms since 1970, from the timestamps that it accepts. These reach from its time
-// minus one limit to its time plus another. A limit that is off is math.MaxInt64, with which the sum overflows. aheadMax
-// is the second limit; 0: not known. Then the result may be too late, but the broker accepts it.
+// brokerTime derives a broker's time, in Unix milliseconds, from the range of timestamps that it accepts. The
+// range extends from the broker's time minus one limit to its time plus another. A disabled limit is
+// math.MaxInt64, which makes the sum overflow. aheadMax is the second limit, or 0 if unknown; in that case
+// the result may be too late, but the broker will still accept it.
 func brokerTime(accepted kafka.TimeRange, aheadMax time.Duration) int64 {
 	from, to := accepted.From, accepted.To
 	switch {
@@ -127,7 +133,8 @@ func brokerTime(accepted kafka.TimeRange, aheadMax time.Duration) int64 {
 	return to - min(aheadAssumed.Milliseconds(), (to-from)/2)
 }
 
-// reportedLimits returns the limits behind the timestamps that a broker accepts. aheadMax is as for brokerTime.
+// reportedLimits derives a broker's limits from the range of timestamps that it accepts. aheadMax is as for
+// brokerTime.
 func reportedLimits(accepted kafka.TimeRange, aheadMax time.Duration) *drain.TimeLimits {
 	limit := func(ms int64) time.Duration {
 		if ms > math.MaxInt64/int64(time.Millisecond) {
@@ -136,17 +143,18 @@ func reportedLimits(accepted kafka.TimeRange, aheadMax time.Duration) *drain.Tim
 		return time.Duration(max(ms, 1)) * time.Millisecond
 	}
 	now := brokerTime(accepted, aheadMax)
-	return &drain.TimeLimits{Age: limit(now - accepted.From), Ahead: limit(accepted.To - now)} // the differences undo an overflow
+	return &drain.TimeLimits{Age: limit(now - accepted.From), Ahead: limit(accepted.To - now)} // subtracting undoes any overflow
 }
 
-// noteTimes stores in p how the timestamps in its header h relate to the centre's time.
+// noteTimes records in p how the timestamps in its header h relate to the upstream's time.
 func (s *Sink) noteTimes(p *producerBatch, h *batch.Header) {
 	p.latest, p.isCurrent = h.MaxTimestamp, s.clock.isCurrent(h)
 	p.clockAhead, _ = s.clock.ahead()
 }
 
-// learnTime updates the centre's time after the timestamps of p were refused. accepted is zero if the broker has not
-// reported it. learnTime returns the name of the topic's setting that explains the refusal, and the reported limits or nil.
+// learnTime updates the upstream's time after the timestamps of p were rejected. accepted is zero if the
+// broker did not report a range. It returns the name of the topic config that explains the rejection, and the
+// reported limits, if any.
 func (s *Sink) learnTime(p *producerBatch, accepted kafka.TimeRange) (setting string, limits *drain.TimeLimits) {
 	config := s.topics.refuseTimes(p.sender.to.Topic)
 	isReported := accepted != kafka.TimeRange{}

@@ -24,8 +24,8 @@ const (
 	years  = 5 * 365 * 24 * time.Hour
 )
 
-// limitTimes makes the broker refuse timestamps like Kafka, with limits in ms. If isTerse, the answer has no message.
-// It returns the number of refusals.
+// limitTimes makes the broker reject timestamps as Kafka does, with limits in milliseconds. A terse broker
+// leaves the error message out of its response. It returns a counter of the rejections.
 func (c *testCentre) limitTimes(before, after int64, isTerse bool) *atomic.Int64 {
 	refusals := new(atomic.Int64)
 	c.control(kmsg.Produce, func(r kmsg.Request) kmsg.Response {
@@ -51,8 +51,8 @@ func (c *testCentre) limitTimes(before, after int64, isTerse bool) *atomic.Int64
 	return refusals
 }
 
-// TestWrongClock: records of a gateway with a wrong clock arrive once and in order, with an accepted time and their own.
-// That holds also after the clock was put right.
+// Records from a gateway with a wrong clock arrive exactly once and in order, with both an accepted timestamp
+// and their original one. This still holds after the clock is corrected.
 func TestWrongClock(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -60,15 +60,15 @@ func TestWrongClock(t *testing.T) {
 		before, after int64
 		isTerse       bool // the broker does not report its time
 		hidesSettings bool
-		records       int // of a batch; 0: 10
+		records       int // per batch; defaults to 10
 	}{
-		"two hours":            {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs},
-		"years":                {ahead: years, before: math.MaxInt64, after: hourMs},
-		"years, two limits":    {ahead: years, before: hourMs, after: hourMs},
-		"behind":               {ahead: -3 * time.Hour, before: hourMs, after: math.MaxInt64},
-		"settings are hidden":  {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, hidesSettings: true},
-		"answer of megabytes":  {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, records: 9000},
-		"time is not reported": {ahead: 10 * time.Hour, before: hourMs, after: 60_000, isTerse: true},
+		"two hours":               {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs},
+		"years":                   {ahead: years, before: math.MaxInt64, after: hourMs},
+		"years, two limits":       {ahead: years, before: hourMs, after: hourMs},
+		"behind":                  {ahead: -3 * time.Hour, before: hourMs, after: math.MaxInt64},
+		"config is hidden":        {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, hidesSettings: true},
+		"multi-megabyte response": {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, records: 9000},
+		"time is not reported":    {ahead: 10 * time.Hour, before: hourMs, after: 60_000, isTerse: true},
 	} {
 		run(t, name, func(t *testing.T) {
 			c, log := fakeTopic(t, 0, kfake.MaxVersions(kversion.Stable()))
@@ -99,13 +99,14 @@ func TestWrongClock(t *testing.T) {
 			c.expectTimes(log)
 			g.expectQuarantined()
 			if n := refusals.Load(); n > 20 || n > 2 && !tt.isTerse {
-				t.Errorf("got %d refusals, want a few", n)
+				t.Errorf("got %d rejections, want a few", n)
 			}
 		})
 	}
 }
 
-// If no accepted time is found, records wait. The reason names the clock and the limit for times in the future.
+// If no acceptable timestamp is found, the records stay in the backlog. The reason mentions the clock and the
+// limit on future timestamps.
 func TestWrongClockWithoutAcceptedTime(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 0)
@@ -118,12 +119,13 @@ func TestWrongClockWithoutAcceptedTime(t *testing.T) {
 			return strings.Contains(s.Partitions[0].Reason, "clock") && strings.Contains(s.Partitions[0].Reason, "message.timestamp.after.max.ms")
 		})
 		if s.Partitions[0].Quarantined > 0 || s.Uplink.ClockAheadSeconds != 0 {
-			t.Errorf("got status %+v, want no quarantined record and no guess of the clock", s)
+			t.Errorf("got status %+v, want no dead letters and no guessed clock offset", s)
 		}
 	})
 }
 
-// A wrong clock is noticed although the topic takes all times: the centre reports when a post has arrived.
+// A wrong clock is detected even if the topic accepts all timestamps, because the upstream reports when a
+// post arrived.
 func TestPostShowsWrongClock(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, _ := fakeTopic(t, 0)

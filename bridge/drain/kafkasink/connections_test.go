@@ -39,7 +39,7 @@ func TestTwoFlows(t *testing.T) {
 	})
 }
 
-// Brokers close idle connections. This is no error of the uplink, and the next record is drained as usual.
+// Brokers close idle connections. That is not an uplink error, and the next record is drained as usual.
 func TestIdleConnectionClosed(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 3)
@@ -80,8 +80,8 @@ func (c *droppingConn) Close() error {
 	return c.Conn.Close()
 }
 
-// When another gateway gets a partition, its batches in flight use the uplink for at most StopGrace. Then the
-// other partitions continue.
+// When a partition moves to another gateway, its batches in flight occupy the uplink for at most StopGrace.
+// After that the other partitions continue.
 func TestRemovePartitionWithBatchesInFlight(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := fakeCentre(t, kfake.SeedTopics(2, "t"))
@@ -92,10 +92,10 @@ func TestRemovePartitionWithBatchesInFlight(t *testing.T) {
 		isDropping.Store(true)
 		removed.Fill(t, 3, 10)
 		stays.Fill(t, 3, 10)
-		time.Sleep(time.Second) // now a batch of each partition is in flight
+		time.Sleep(time.Second) // each partition now has a batch in flight
 		began := time.Now()
 		<-g.Drainer.Remove(removed.ID)
-		g.AwaitDrained(nil, stays) // over another connection
+		g.AwaitDrained(nil, stays) // over a new connection
 		if took := time.Since(began); took > 2*drain.StopGrace {
 			t.Errorf("the other partition was drained after %s, want at most %s", took, 2*drain.StopGrace)
 		}
@@ -115,7 +115,7 @@ func TestRequestsPerBatch(t *testing.T) {
 		for rounds, batches := range map[int]int{1: 640, 20: 1} {
 			limit := 1.1
 			if batches > 1 {
-				limit = 0.6 // this also shows that the tests' smallBatches are merged
+				limit = 0.6 // also shows that batches are merged up to smallBatches
 			}
 			requests := c.count(kmsg.Produce, kmsg.InitProducerID, kmsg.ListOffsets, kmsg.Fetch, kmsg.FindCoordinator, kmsg.OffsetFetch, kmsg.DescribeProducers)
 			for range rounds {
@@ -132,7 +132,8 @@ func TestRequestsPerBatch(t *testing.T) {
 	})
 }
 
-// On a slow uplink, a full request takes longer than the request timeout. The sink has to send smaller ones.
+// On a slow uplink, a full-size request takes longer than the request timeout, so the sink has to send
+// smaller ones.
 func TestSlowUplink(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := fakeCentre(t, kfake.SeedTopics(10, "t"))
@@ -159,7 +160,7 @@ func TestManyPartitionsShareBuffer(t *testing.T) {
 		c, stream := newCentre(t), uniqueName()
 		c.create(stream, 8)
 		var logs []*sinktest.Log
-		sharing := map[int32][]*sinktest.Log{} // by partition at the centre
+		sharing := map[int32][]*sinktest.Log{} // by upstream partition
 		for p := range int32(48) {
 			logs = append(logs, sinktest.NewLog(stream, p).Fill(t, 30, 3))
 			sharing[p%8] = append(sharing[p%8], logs[p])

@@ -25,8 +25,9 @@ import (
 	"cistern/segstore/batch"
 )
 
-// crash starts a gateway that crashes at a step. It returns a function that waits for the crash, and the setup of the
-// next gateway: the same, with the state on flash, with or without the writes that were not synced. It cuts its batches differently.
+// crash starts a gateway that crashes at a given step. The returned function waits for the crash and returns
+// the setup for the next gateway. That setup is the same except that it uses the state left on disk, with or
+// without the unsynced writes, and different batch boundaries.
 func (c *testCentre) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log) (awaitCrash func(keepUnsynced bool) setup) {
 	first := s
 	first.state, first.wrap = sinktest.NewState(), crash.Wrap
@@ -40,7 +41,8 @@ func (c *testCentre) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log
 	}
 }
 
-// TestCrashAtEveryStep crashes a gateway at each step. A second one continues. Two partitions drain to the same one at the centre.
+// TestCrashAtEveryStep crashes a gateway at each step and lets a second one take over. Two partitions drain
+// to the same upstream partition.
 func TestCrashAtEveryStep(t *testing.T) {
 	t.Parallel()
 	for _, mode := range modes {
@@ -63,8 +65,8 @@ func TestCrashAtEveryStep(t *testing.T) {
 	}
 }
 
-// TestCrashDuringRefusals crashes a gateway at each step while it splits a batch: it is too large for the topic, and one
-// record is always refused.
+// TestCrashDuringRefusals crashes a gateway at each step while it is splitting a batch that is too large for
+// the topic and contains a record that is always rejected.
 func TestCrashDuringRefusals(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
 		if !isThorough && mode != ModeSequence {
@@ -81,8 +83,8 @@ func TestCrashDuringRefusals(t *testing.T) {
 	})
 }
 
-// TestCrashWithTwoFlows crashes a gateway at every fifth step while it drains new records beside a backlog. The two
-// flows have separate connections. Together they send each record once.
+// TestCrashWithTwoFlows crashes a gateway at every fifth step while it drains new records alongside a
+// backlog. The two flows use separate connections, and together they send each record exactly once.
 func TestCrashWithTwoFlows(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
 		c := newCentre(t).forMode(mode)
@@ -100,11 +102,11 @@ func TestCrashWithTwoFlows(t *testing.T) {
 	})
 }
 
-// expectAnyOrder checks that the centre has these values once, in any order.
+// expectAnyOrder checks that the upstream has each of these values exactly once, in any order.
 func (c *testCentre) expectAnyOrder(topic string, want []string) {
 	c.t.Helper()
 	if got := c.read(topic, 0); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
-		c.t.Errorf("%s: the centre has %d records, want %d, each once", topic, len(got), len(want))
+		c.t.Errorf("%s: the upstream has %d records, want %d, each once", topic, len(got), len(want))
 	}
 }
 
@@ -121,8 +123,8 @@ func TestCutAtEveryStep(t *testing.T) {
 	})
 }
 
-// Two gateways begin with copies of a card. Its log is partly drained. Records on both cards arrive once, and
-// so do the later records of each gateway.
+// Two gateways start from copies of a disk whose log is partly drained. The records on both disks arrive
+// exactly once, as do the records that each gateway appends later.
 func TestCopiedCard(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newCentre(t)
@@ -131,7 +133,7 @@ func TestCopiedCard(t *testing.T) {
 		first.Fill(t, 8, 10)
 		second := sinktest.NewLog(first.ID.Stream, 0).Fill(t, 11, 10)
 		s1, s2 := setup{alone: true, state: state.Survive(true)}, setup{alone: true, state: state.Survive(true), batchBytes: otherBatches}
-		var own []string // of the second
+		var own []string // records of the second gateway
 		for range 3 {
 			g1, g2 := c.gateway(s1, first), c.gateway(s2, second)
 			for range 3 {
@@ -148,7 +150,8 @@ func TestCopiedCard(t *testing.T) {
 	})
 }
 
-// Two gateways drain the same log with the same state, and cut their batches differently. Their connections are slow, and closed again and again.
+// Two gateways drain the same log from the same state, with different batch boundaries. Their connections are
+// slow and are closed repeatedly.
 func TestTwoGatewaysDrainOneLog(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
 		c := newCentre(t).forMode(mode)
@@ -156,14 +159,14 @@ func TestTwoGatewaysDrainOneLog(t *testing.T) {
 		var network sinktest.Network
 		var mu sync.Mutex
 		random := rand.New(rand.NewPCG(1, 0))
-		delay := func() error { // of every fourth read or write
+		delay := func() error { // delays every fourth read or write
 			mu.Lock()
 			d := max(0, random.IntN(80)-60)
 			mu.Unlock()
 			time.Sleep(time.Duration(d) * time.Millisecond)
 			return nil
 		}
-		s := setup{state: c.drain(setup{}, log).State, wrap: func(nc net.Conn) net.Conn { // the state has a producer id
+		s := setup{state: c.drain(setup{}, log).State, wrap: func(nc net.Conn) net.Conn { // the state has a producer ID
 			return &sinktest.Conn{Conn: network.Wrap(nc), BeforeWrite: func([]byte) error { return delay() }, AfterRead: delay}
 		}}
 		other := s
@@ -182,14 +185,14 @@ func TestTwoGatewaysDrainOneLog(t *testing.T) {
 	})
 }
 
-// pause stops a gateway at a request and lets it continue later, like SIGSTOP and SIGCONT. Until then, all
+// pause suspends a gateway at a given request and resumes it later, like SIGSTOP and SIGCONT. In between, all
 // its reads and writes block.
 type pause struct {
 	key    kmsg.Key      // type of the request
-	nth    int32         // number of the request among those of its type, from 1
+	nth    int32         // which request of that type, counting from 1
 	after  bool          // pause after the request is written, not before
-	seen   atomic.Int32  // requests of this type
-	begun  chan struct{} // closed when the pause begins
+	seen   atomic.Int32  // requests of this type so far
+	begun  chan struct{} // closed when the pause starts
 	resume chan struct{} // closed by the test to end the pause
 }
 
@@ -214,7 +217,7 @@ func (p *pause) wrap(nc net.Conn) net.Conn {
 	}}
 }
 
-// TestZombie: a gateway is paused at a request. Another one drains all records. Then the first one continues.
+// A gateway is paused at a request while another one drains all records. Then the first one resumes.
 func TestZombie(t *testing.T) {
 	t.Parallel()
 	for mode, keys := range map[Mode][]kmsg.Key{ModeSequence: {kmsg.InitProducerID, kmsg.Produce}, ModeAtLeastOnce: {kmsg.Produce}} {
@@ -262,8 +265,8 @@ func TestBrokerRestart(t *testing.T) {
 	})
 }
 
-// A gateway crashed with all batches in doubt, and then the cluster forgot its producer id. The broker would
-// accept any sequence number, so the gateway has to read its position from the records at the centre.
+// A gateway crashes with all its batches in doubt, and then the cluster forgets its producer ID. The broker
+// would accept any sequence number, so the gateway has to find its position by reading the upstream records.
 func TestExpiredProducerID(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		dir := t.TempDir()

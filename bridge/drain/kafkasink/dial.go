@@ -11,7 +11,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// dial is a connection attempt, shared by all senders to a broker. broker and err are set when done is closed.
+// dial is a connection attempt that is shared by all senders to a broker. broker and err are set before done
+// is closed.
 type dial struct {
 	done   chan struct{}
 	broker *brokerSender
@@ -25,7 +26,7 @@ type connKey struct {
 	flow drain.Flow
 }
 
-// brokerSender returns the broker sender of a connection, and opens the connection if there is none.
+// brokerSender returns the broker sender for a connection, opening the connection if necessary.
 func (s *Sink) brokerSender(ctx context.Context, key connKey) (*brokerSender, error) {
 	s.mu.Lock()
 	if s.running == nil {
@@ -48,7 +49,7 @@ func (s *Sink) brokerSender(ctx context.Context, key connKey) (*brokerSender, er
 	}
 }
 
-// runBrokerSender opens a connection, and runs its broker sender until the connection ends.
+// runBrokerSender opens a connection and runs its broker sender until the connection closes.
 func (s *Sink) runBrokerSender(ctx context.Context, key connKey, d *dial) {
 	conn, err := s.client.Connect(ctx, key.node)
 	if err != nil {
@@ -72,7 +73,7 @@ func (s *Sink) runBrokerSender(ctx context.Context, key connKey, d *dial) {
 	err = d.broker.run(ctx)
 	s.removeDial(key, d)
 	conn.Close()
-	<-conn.Done() // now every batch in flight has its result
+	<-conn.Done() // every batch in flight now has its result
 	if ctx.Err() == nil && !errors.Is(err, kafka.ErrClosed) {
 		s.uplink.probe(d.broker.uplinkError(err))
 	}
@@ -82,7 +83,7 @@ func (s *Sink) runBrokerSender(ctx context.Context, key connKey, d *dial) {
 	d.broker.end(err)
 }
 
-// window returns the window of a connection. The next connection with the same key uses it again.
+// window returns the window for a connection. It is reused by the next connection with the same key.
 func (s *Sink) window(key connKey) *window {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,7 +95,7 @@ func (s *Sink) window(key connKey) *window {
 	return w
 }
 
-// removeDial makes the next sender open a new connection.
+// removeDial forgets d, so that the next sender opens a new connection.
 func (s *Sink) removeDial(key connKey, d *dial) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,7 +110,7 @@ func (s *Sink) closeConns() {
 	dials := slices.Collect(maps.Values(s.dials))
 	s.mu.Unlock()
 	for _, d := range dials {
-		if retry.IsReady(d.done) && d.broker != nil { // a dial that has not ended uses the new metadata
+		if retry.IsReady(d.done) && d.broker != nil { // a dial still in progress will use the new metadata
 			d.broker.conn.Close()
 		}
 	}

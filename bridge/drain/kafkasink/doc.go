@@ -1,16 +1,17 @@
-// Package kafkasink drains to a Kafka cluster, in one of two modes:
+// Package kafkasink drains records to a Kafka cluster in one of two modes:
 //
-//	sequence       the broker's idempotence check stores each record once
-//	at_least_once  a record may be stored twice, and has an id by which readers recognise it
+//	sequence       the broker's idempotence check stores each record exactly once
+//	at_least_once  a record may be stored twice, and carries an ID that consumers can deduplicate by
 //
-// Begin with [Sink]: Open returns a sender for a partition, and Run keeps the uplink. [ModeAuto] chooses
-// sequence or at_least_once from the requests that the brokers support. DESIGN.md compares the modes.
-// bridge/drain/ANSWERS.md has the effect of each error code of Kafka.
+// Start with [Sink]: Open returns a sender for a partition, and Run maintains the uplink. [ModeAuto] picks
+// sequence or at_least_once based on the requests that the brokers support. DESIGN.md compares the modes, and
+// bridge/drain/ANSWERS.md lists the effect of each Kafka error code.
 //
 // # Sequence mode
 //
-// Each flow of a partition has a producer id at the centre, and a record's sequence number follows from its
-// offset. So all gateways send a record with the same numbers, and the broker stores it once.
+// Each flow of a partition has its own upstream producer ID, and a record's sequence number is derived from
+// its offset. Every gateway therefore sends a given record with the same numbers, and the broker stores it
+// only once (KIP-98).
 //
 //	senders (one per partition and flow)   broker senders (one per broker and flow)
 //	┌ sensors/0 ┐  Send: header rewritten   ┌ queue, order of Send ┐   one connection,
@@ -19,29 +20,31 @@
 //	│ pid 18    │──────────────────────────▶│ request, ≤ 1 MiB     │    bytes as a window
 //	└───────────┘                           └──────────────────────┘    allows
 //
-// Live and backfill flows have separate connections, so that new records don't queue behind a backlog. A
-// window limits the unanswered bytes, so that responses arrive in time on a slow uplink: see window.
+// Live and backfill flows use separate connections, so that new records don't queue behind a backlog. A
+// window limits the bytes in flight, so that responses arrive in time on a slow uplink; see window.
 //
-// [Sink.Run] requests metadata after a failure, after [ProbeInterval] without a response, and when the last
-// metadata is older than [MetadataMaxAge]. The uplink is up if it answers. Senders are opened only while the
-// uplink is up, so a dead uplink costs one attempt per back-off, whatever the number of partitions.
+// [Sink.Run] requests metadata after a failure, after [ProbeInterval] without a response, and when the cached
+// metadata is older than [MetadataMaxAge]. The uplink is up if that request gets a response. Senders are only
+// opened while the uplink is up, so a dead uplink costs one attempt per backoff period, regardless of the
+// number of partitions.
 //
-//	connecting ──answer──▶ up ──failure, or no answer to a probe──▶ connecting
-//	connecting ──no answer──▶ down ──back-off or RetryNow──▶ connecting
+//	connecting ──response──▶ up ──failure, or no response to a probe──▶ connecting
+//	connecting ──no response──▶ down ──backoff or RetryNow──▶ connecting
 //
-// The drain looks up its position through the sink's [drain.Reader], which uses DescribeProducers, ListOffsets and Fetch.
-// That needs the right READ on the topic, sending needs WRITE. Records that are so old that the broker
-// may have forgotten their producer are sent under a lease: see package lease.
+// The drain looks up its position through the sink's [drain.Reader], which uses DescribeProducers,
+// ListOffsets and Fetch. The lookup needs the READ permission on the topic; sending needs WRITE. Records so
+// old that the broker may have forgotten their producer are sent under a lease; see package lease.
 //
-// # At least once
+// # At-least-once mode
 //
-// Batches have no producer id, and the position is that of the cursor. Every record gets the header
-// cistern.id: see drain.Traits. To keep the order, a request is completed only when the previous one was
-// acknowledged: see brokerSender.awaitTurn.
+// Batches have no producer ID, and the drain resumes from its cursor. Every record gets a cistern.id header;
+// see drain.Traits. To preserve ordering, a request is completed only after the previous one has been
+// acknowledged; see brokerSender.awaitTurn.
 //
-// # Limits of a topic
+// # Topic limits
 //
-// A topic limits the size of batches and the age of records. It may replace their times, and may not support
-// every codec. The sink learns these limits from the topic's settings and from refusals: see topicLimits.
-// Senders report them to the drain in their Traits. [Sink.Check] shows them before the first record is sent.
+// A topic limits the size of batches and the age of records. It may also replace their timestamps, and may
+// not support every codec. The sink learns these limits from the topic's config and from rejections; see
+// topicLimits. Senders report them to the drain in their Traits, and [Sink.Check] shows them before the first
+// record is sent.
 package kafkasink

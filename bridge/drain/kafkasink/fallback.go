@@ -12,10 +12,11 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// Fallbacks returns the fallbacks that Uplink reports, so that other users of Client can add theirs.
+// Fallbacks returns the set of fallbacks that Uplink reports, so that other users of Client can add their
+// own.
 func (s *Sink) Fallbacks() *drain.Fallbacks { return &s.fallbacks }
 
-// noteFeatures sets the fallbacks that follow from the brokers' metadata and request versions.
+// noteFeatures sets or clears the fallbacks implied by the brokers' metadata and API versions.
 func (s *Sink) noteFeatures(ctx context.Context, cluster *kafka.Cluster) {
 	update := func(name string, isMissing bool, detail string) {
 		if isMissing {
@@ -36,7 +37,7 @@ func (s *Sink) noteFeatures(ctx context.Context, cluster *kafka.Cluster) {
 	}
 }
 
-// uncompressed returns a fallback for each topic that gets its records without compression at present.
+// uncompressed returns a fallback for each topic whose records are currently sent without compression.
 func (t *topics) uncompressed() (all []drain.Fallback) {
 	for _, name := range t.names() {
 		state := t.state(name)
@@ -51,8 +52,8 @@ func (t *topics) uncompressed() (all []drain.Fallback) {
 	return all
 }
 
-// CreateTopic is kafka.Client.CreateTopic for the topics of reports and commands. If the cluster rejects some settings, it
-// sets the fallback drain.TopicSettings.
+// CreateTopic wraps kafka.Client.CreateTopic for the report and command topics, and returns its errors
+// unchanged. If the cluster rejects part of the config, it sets the drain.TopicSettings fallback.
 func (s *Sink) CreateTopic(ctx context.Context, t kafka.NewTopic) error {
 	applied, err := s.client.CreateTopic(ctx, t)
 	if err != nil {

@@ -16,7 +16,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// offering returns the option for brokers that support some requests only up to a version, or not at all if it is -1.
+// offering returns an option for brokers that support the given requests only up to a version, or not at all
+// if the version is -1.
 func offering(highest map[kmsg.Key]int16) kfake.Opt {
 	versions := withoutZstd()
 	for key, version := range highest {
@@ -25,7 +26,7 @@ func offering(highest map[kmsg.Key]int16) kfake.Opt {
 	return kfake.MaxVersions(versions)
 }
 
-// expectFallback checks that the status has a fallback with a text in its detail.
+// expectFallback checks that the status has the named fallback, and that its detail contains text.
 func expectFallback(t *testing.T, s *Sink, name, text string) {
 	t.Helper()
 	got := s.Uplink().Fallbacks
@@ -34,7 +35,8 @@ func expectFallback(t *testing.T, s *Sink, name, text string) {
 	}
 }
 
-// Records arrive once through a crash, and reports arrive, whatever the brokers lack. The status names the fallbacks.
+// Whatever features the brokers lack, records arrive exactly once across a crash, reports arrive, and the
+// status lists the fallbacks.
 func TestLimitedBrokers(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -89,7 +91,7 @@ func TestNoCodecAndNoTopicSettings(t *testing.T) {
 	})
 }
 
-// Brokers that accept zstd but can't return it get none.
+// Brokers that accept zstd but can't serve it are not sent zstd.
 func TestNoZstdWithOldFetch(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 1, offering(map[kmsg.Key]int16{kmsg.Produce: produceZstd, kmsg.Fetch: fetchZstd - 1}))

@@ -53,14 +53,14 @@ func TestRetriableErrors(t *testing.T) {
 	}
 }
 
-// hasSequence30 reports whether a batch begins with the sequence number 30.
+// hasSequence30 reports whether a batch starts at sequence number 30.
 func hasSequence30(b []byte) bool {
 	h, err := batch.ParseHeader(b)
 	return err == nil && h.Sequence == 30
 }
 
-// NOT_ENOUGH_REPLICAS_AFTER_APPEND: the broker returns an error, but has stored the batch. The gateway looks
-// it up, and does not send it again.
+// With NOT_ENOUGH_REPLICAS_AFTER_APPEND, the broker returns an error but has stored the batch. The gateway
+// looks it up and does not resend it.
 func TestErrorAfterAppend(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)
@@ -100,7 +100,7 @@ func TestMissingTopic(t *testing.T) {
 		c, log := newCentre(t), sinktest.NewLog(uniqueName(), 0).Fill(t, 3, 10)
 		g := c.gateway(setup{}, log)
 		g.Until("the status shows the missing topic, and the uplink is up", func(s drain.Status) bool {
-			return strings.Contains(s.Partitions[0].Reason, "does not exist at the centre") && s.Uplink.State == drain.UplinkUp
+			return strings.Contains(s.Partitions[0].Reason, "does not exist upstream") && s.Uplink.State == drain.UplinkUp
 		})
 		c.create(log.ID.Stream, 1)
 		g.Drainer.RetryNow()
@@ -109,7 +109,7 @@ func TestMissingTopic(t *testing.T) {
 	})
 }
 
-// Only topics for streams with records are created. The status lists them.
+// Topics are only created for streams that have records. The status lists them.
 func TestCreateTopics(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, stream := newCentre(t), uniqueName()
@@ -128,7 +128,7 @@ func TestCreateTopics(t *testing.T) {
 	})
 }
 
-// If another producer id does not help either, the partition stops.
+// If a new producer ID does not help either, the partition stops.
 func TestRefusedSequenceNumberStopsPartition(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)
@@ -156,7 +156,7 @@ func TestForgottenProducerGetsNewID(t *testing.T) {
 	})
 }
 
-// After 12 hours without a record, the gateway looks up its position at the centre before it sends the next one.
+// After 12 hours without a record, the gateway looks up its upstream position before sending the next one.
 func TestLookupAfterLongPause(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 3)

@@ -17,32 +17,32 @@ import (
 	"cistern/segstore/batch"
 )
 
-// coordinatorTimeout is the time for which old records wait for the coordinator of their group. Then they are
-// sent without a lease: some clusters have no coordinators.
+// coordinatorTimeout is how long old records wait for their group's coordinator. After that they are sent
+// without a lease, because some clusters have no coordinators.
 const coordinatorTimeout = time.Minute
 
-// Limits of the retries while a broker is busy, or a coordinator has just moved.
+// Retry limits for when a broker is busy or a coordinator has just moved.
 const (
 	busyTimeout    = 10 * time.Second
 	busyBackoffMin = 20 * time.Millisecond
 	busyBackoffMax = 500 * time.Millisecond
 )
 
-// groupPrefix is the prefix of all groups of gateways.
+// groupPrefix is the prefix of every consumer group that gateways use.
 const groupPrefix = "cistern/"
 
-// oldRecords has the sink's state for records so old that the brokers may have forgotten their producer.
+// oldRecords holds the sink's state for records so old that the brokers may have forgotten their producer.
 type oldRecords struct {
 	leases lease.Leases
 
 	mu          sync.Mutex
-	cluster     string        // the cluster that ageMin is for
+	cluster     string        // the cluster that ageMin applies to
 	ageMin      time.Duration // older records need a lease; 0 if not known yet
 	unavailable time.Time     // when the group coordinator became unavailable, zero if it is available
 }
 
-// oldAge returns the age from which on records need a lease: half the time after which the brokers forget a
-// producer. The other half is a margin, since brokers check only every 10 minutes.
+// oldAge returns the age beyond which records need a lease: half the brokers' producer ID expiration time.
+// The other half is a safety margin, since brokers only check for expiration every 10 minutes.
 func (p centrePartition) oldAge(ctx context.Context) time.Duration {
 	o := &p.sink.old
 	o.mu.Lock()
@@ -64,11 +64,11 @@ func (p centrePartition) oldAge(ctx context.Context) time.Duration {
 	return age
 }
 
-// errOtherProducer ends an attempt whose lease is of a producer id that the flow no longer has.
-var errOtherProducer = errors.New("the producer id has changed while the lease was taken")
+// errOtherProducer aborts an attempt whose lease belongs to a producer ID that the flow no longer uses.
+var errOtherProducer = errors.New("the producer id changed while the lease was being acquired")
 
-// takeLease prepares a sender for old records: it takes the lease of the flow, and then looks up the position.
-// Without a lease, two gateways could send a record that the centre does not recognise as a duplicate.
+// takeLease prepares a sender for old records by acquiring the flow's lease and then looking up the position.
+// Without a lease, two gateways could both send a record, and the upstream would not recognize the duplicate.
 func (p centrePartition) takeLease(ctx context.Context, newSender *sender, c *drain.Cursor, opening drain.Opening, up drain.Upstream) error {
 	r := p.register(c.Producer)
 	taken, found, err := p.sink.old.leases.Take(ctx, r.group, r, p.sink.background, func() {
@@ -79,7 +79,7 @@ func (p centrePartition) takeLease(ctx context.Context, newSender *sender, c *dr
 	if err != nil && !p.sink.canGoWithoutLease(err) {
 		return err
 	}
-	if taken == nil { // canGoWithoutLease
+	if taken == nil { // canGoWithoutLease allowed it
 		return nil
 	}
 	if found != nil && *found != lease.None {
@@ -101,7 +101,7 @@ func (p centrePartition) takeLease(ctx context.Context, newSender *sender, c *dr
 	return nil
 }
 
-// background runs a function in a goroutine. Its context ends with Run.
+// background calls run in a new goroutine, with a context that is canceled when Run stops.
 func (s *Sink) background(run func(context.Context)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -113,9 +113,9 @@ func (s *Sink) background(run func(context.Context)) error {
 	return nil
 }
 
-// canGoWithoutLease reports whether old records may be sent without a lease,
-// although err kept the gateway from getting one. This is so if the cluster lacks consumer groups or
-// rejects this one, or if the coordinator is unavailable for coordinatorTimeout.
+// canGoWithoutLease reports whether old records may be sent without a lease after err prevented the gateway
+// from acquiring one. That is the case if the cluster has no consumer groups or rejects this group, or if the
+// coordinator has been unavailable for coordinatorTimeout.
 func (s *Sink) canGoWithoutLease(err error) bool {
 	o := &s.old
 	o.mu.Lock()
@@ -138,7 +138,8 @@ func (s *Sink) canGoWithoutLease(err error) bool {
 	return true
 }
 
-// adviseLease is advise for the requests of a lease. The usual advice for a missing request is about producer ids.
+// adviseLease is the variant of Sink.advise for lease requests. The usual hint for an unsupported request is
+// about producer IDs and would be misleading here.
 func (s *Sink) adviseLease(err error) error {
 	if errors.Is(err, kerr.GroupAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed) {
 		return s.advise(err, requestInfo{})
@@ -146,7 +147,7 @@ func (s *Sink) adviseLease(err error) error {
 	return err
 }
 
-// errLeaseNotKept is the error of a cluster that accepts committed offsets, but does not return them with their metadata.
+// errLeaseNotKept is returned for a cluster that accepts offset commits but does not return their metadata.
 var errLeaseNotKept = &drain.Error{Kind: drain.Denied, Err: errors.New("the cluster does not keep the metadata of committed offsets")}
 
 // groupRegister stores a lease entry as the committed offset of a consumer group without members. It
@@ -160,13 +161,13 @@ type groupRegister struct {
 	hasEntry   bool // a Read has returned an entry
 }
 
-// register returns the register of a producer's lease.
+// register returns the register that stores a producer's lease.
 func (p centrePartition) register(producer int64) *groupRegister {
 	return &groupRegister{centrePartition: p, group: fmt.Sprintf("%sflow/%d", groupPrefix, producer)}
 }
 
 // leaseMetadata is the metadata of the committed offset. The offset itself is the entry's CentreOffset, so
-// Kafka's tools show the records since then as the group's lag.
+// Kafka's tools show the records written since then as the group's lag.
 type leaseMetadata struct {
 	Holder   string `json:"holder,omitempty"`
 	Count    int64  `json:"count"`
@@ -182,13 +183,13 @@ func (r *groupRegister) Read(ctx context.Context) (lease.Entry, error) {
 	r.at = at
 	entry := entryOf(at)
 	r.hasEntry = r.hasEntry || entry != lease.None
-	if r.hasWritten && !r.hasEntry { // the lease would be claimed again and again
+	if r.hasWritten && !r.hasEntry { // otherwise the lease would be claimed over and over
 		return lease.None, errLeaseNotKept
 	}
 	return entry, nil
 }
 
-// entryOf returns the entry in a committed offset.
+// entryOf decodes the lease entry stored in a committed offset.
 func entryOf(at kafka.GroupOffset) lease.Entry {
 	var n leaseMetadata
 	if at.Offset < 0 || json.Unmarshal([]byte(at.Metadata), &n) != nil {
@@ -229,7 +230,7 @@ func (p centrePartition) committed(ctx context.Context, group string) (at kafka.
 	return at, err
 }
 
-// retryBusy repeats try for busyTimeout, while a coordinator is busy or has just moved.
+// retryBusy retries try for up to busyTimeout while the coordinator is busy or has just moved.
 func retryBusy(ctx context.Context, try func() error) error {
 	end := time.Now().Add(busyTimeout)
 	pause := retry.Backoff{Min: busyBackoffMin, Max: busyBackoffMax}
@@ -248,7 +249,7 @@ func isBusy(err error) bool {
 	return errors.Is(err, kerr.CoordinatorLoadInProgress) || errors.Is(err, kerr.CoordinatorNotAvailable) || errors.Is(err, kerr.NotCoordinator)
 }
 
-// reportToLease makes p.done report the result to the lease first.
+// reportToLease wraps p.done so that it reports the result to the lease first.
 func (s *sender) reportToLease(p *producerBatch, h *batch.Header) {
 	next, done := h.NextOffset(), p.done
 	p.done = func(centreOffset int64, err error) {
@@ -265,8 +266,8 @@ func (s *sender) reportToLease(p *producerBatch, h *batch.Header) {
 	}
 }
 
-// setSent reports to the sender's lease, if it has one, that the batch is about to be sent. It returns the time
-// by which the batch must be written, zero for no limit.
+// setSent tells the sender's lease, if there is one, that the batch is about to be sent. It returns the
+// deadline for writing the batch, or zero if there is none.
 func (p *producerBatch) setSent() (writeBy time.Time) {
 	if p.sender.lease == nil {
 		return time.Time{}
@@ -276,11 +277,11 @@ func (p *producerBatch) setSent() (writeBy time.Time) {
 	return p.sender.lease.Until()
 }
 
-// halt ends the sender, and withdraws its queued batches.
+// halt stops the sender and withdraws its queued batches.
 func (s *sender) halt() {
 	s.broker.halt(s)
 	s.broker.withdraw(s)
 }
 
-// isHalted reports whether the sender may send no more batches. The caller holds brokerSender.mu.
+// isHalted reports whether the sender must not send any more batches. The caller must hold brokerSender.mu.
 func (s *sender) isHalted() bool { return s.halted || s.lease != nil && !s.lease.IsValid() }

@@ -11,8 +11,8 @@ import (
 	"cistern/bridge/drain/sinktest"
 )
 
-// oldAge is the age of the records in these tests: the topic
-// still keeps them, but the centre has forgotten their producer.
+// oldAge is the age of the records in these tests. The topic still retains them, but the upstream has
+// forgotten their producer.
 const oldAge = 2 * 24 * time.Hour
 
 // fillOld appends batches with old records.
@@ -23,8 +23,8 @@ func fillOld(t testing.TB, log *sinktest.Log, batches int) *sinktest.Log {
 	return log
 }
 
-// Of two gateways with the same backlog, one sends it. The
-// other waits, and then finds all records at the centre.
+// If two gateways have the same backlog, one of them sends it. The other waits, and then finds that all
+// records are upstream.
 func TestOldRecordsAreSentOnce(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 0)
@@ -53,8 +53,8 @@ func TestOldRecordsAreSentOnce(t *testing.T) {
 	})
 }
 
-// If the centre stores no group offsets for the gateway, old
-// records are sent without a lease. The status has the reason.
+// If the upstream does not store group offsets for the gateway, old records are sent without a lease, and the
+// status gives the reason.
 func TestOldRecordsWithoutLease(t *testing.T) {
 	expectDrained := func(t *testing.T, c *testCentre, log *sinktest.Log, reason string) {
 		t.Helper()
@@ -86,7 +86,7 @@ func TestOldRecordsWithoutLease(t *testing.T) {
 	})
 }
 
-// With LogAppendTime, all records at the centre are new, so none needs a lease.
+// With LogAppendTime, all records are new to the upstream, so no lease is needed.
 func TestNoLeaseWithLogAppendTime(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 0)

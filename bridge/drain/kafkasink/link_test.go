@@ -19,15 +19,15 @@ import (
 	"cistern/segstore/batch"
 )
 
-// These tests drain readings that were stored one at a time over a slow link, with default settings. They run in virtual
-// time, where only the link takes time.
+// These tests use the default settings and a slow link to drain readings that were stored one at a time. They
+// run in virtual time, in which only the link takes any time.
 
 var links = map[string]func() *sinktest.Link{"LTE": sinktest.LTE, "satellite": sinktest.Satellite}
 
-// drainKind is one of the ways in which the sink sends.
+// drainKind is one of the ways in which the sink can send records.
 type drainKind struct {
 	mode Mode
-	age  time.Duration // of the records
+	age  time.Duration // age of the records
 }
 
 var drainKinds = map[string]drainKind{
@@ -36,7 +36,7 @@ var drainKinds = map[string]drainKind{
 	"at_least_once": {mode: ModeAtLeastOnce},
 }
 
-// newReadings returns an empty log of topic "t" whose records have about 150 bytes, and compress to about 30.
+// newReadings returns an empty log for topic "t" whose records are about 150 bytes and compress to about 30.
 func newReadings(partition int32) *sinktest.Log {
 	log := sinktest.NewLog("t", partition)
 	log.Codec, log.Bytes = metadata.CodecNone, 100
@@ -45,7 +45,7 @@ func newReadings(partition int32) *sinktest.Log {
 	return log
 }
 
-// appendReadings appends batches of one record.
+// appendReadings appends single-record batches.
 func appendReadings(t testing.TB, log *sinktest.Log, count int, age time.Duration) {
 	for range count {
 		appendAt(t, log, 1, time.Now().Add(-age))
@@ -54,8 +54,8 @@ func appendReadings(t testing.TB, log *sinktest.Log, count int, age time.Duratio
 
 func over(link *sinktest.Link) setup { return setup{wrap: link.Wrap, batchBytes: sinkDecides} }
 
-// catchUp drains logs. It returns the fraction of the link's rate that was used after the first quarter of the records,
-// when the window has grown.
+// catchUp drains logs and returns the link utilization after the first quarter of the records, by which time
+// the window has grown.
 func catchUp(g *gateway, link *sinktest.Link, logs ...*sinktest.Log) float64 {
 	var total int64
 	for _, log := range logs {
@@ -63,10 +63,10 @@ func catchUp(g *gateway, link *sinktest.Link, logs ...*sinktest.Log) float64 {
 	}
 	g.Until("a quarter is drained", func(s drain.Status) bool { return s.Uplink.Records >= total/4 })
 	began, before := time.Now(), link.Transmitted()
-	for g.Drainer.Status().Uplink.Records < total && time.Since(began) < time.Hour { // await polls too seldom for a measurement
+	for g.Drainer.Status().Uplink.Records < total && time.Since(began) < time.Hour { // await polls too rarely for a measurement
 		time.Sleep(50 * time.Millisecond)
 	}
-	sending := time.Since(began) - link.RoundTrip // the link is idle while the last response is awaited
+	sending := time.Since(began) - link.RoundTrip // the link is idle while waiting for the last response
 	used := float64(link.Transmitted()-before) / sending.Seconds() / float64(link.BytesPerSecond)
 	g.t.Logf("%.3f of the link was used", used)
 	return used
@@ -92,7 +92,7 @@ func TestBacklogFillsLink(t *testing.T) {
 	}
 }
 
-// Stored batches of some hundred records are too small to fill the link, five at a time.
+// Stored batches of a few hundred records are too small to saturate the link when sent five at a time.
 func TestMediumBatchesFillLink(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, link, log := fakeCentre(t, kfake.SeedTopics(1, "t")), sinktest.LTE(), newReadings(0)
@@ -159,13 +159,13 @@ func TestBacklogOnVerySlowLink(t *testing.T) {
 	})
 }
 
-// arrivals measures the time from a record's timestamp until the broker gets it.
+// arrivals measures the latency from a record's timestamp until the broker receives it.
 type arrivals struct {
 	mu      sync.Mutex
 	slowest time.Duration
 }
 
-// watchArrivals measures the records of a partition from now on.
+// watchArrivals starts measuring the records of a partition.
 func (c *testCentre) watchArrivals(partition int32) *arrivals {
 	a := new(arrivals)
 	c.control(kmsg.Produce, func(req kmsg.Request) kmsg.Response {
@@ -199,7 +199,7 @@ func TestLiveReadingsArriveWithinTwoRoundTrips(t *testing.T) {
 				run(t, fmt.Sprint(linkName, "/", rate, "/", mode), func(t *testing.T) {
 					c, link, log := fakeCentre(t, kfake.SeedTopics(1, "t")).forMode(mode), links[linkName](), newReadings(0)
 					g := c.gateway(over(link), log)
-					g.AwaitDrained(nil, log.Fill(t, 1, 1)) // the connection is open
+					g.AwaitDrained(nil, log.Fill(t, 1, 1)) // opens the connection
 					arrived, before := c.watchArrivals(0), link.Transmitted()
 					for range 10 * rate {
 						appendReadings(t, log, 1, 0)
@@ -225,7 +225,7 @@ func TestBacklogDelaysOtherStreamLittle(t *testing.T) {
 			g := c.gateway(over(link), backlog, alarms)
 			g.AwaitDrained(nil, backlog.Fill(t, 1, 1), alarms.Fill(t, 1, 1))
 			arrived := c.watchArrivals(1)
-			for range link.BytesPerSecond * 40 / 10_000 { // 40 s of the link
+			for range link.BytesPerSecond * 40 / 10_000 { // 40 s worth of link capacity
 				appendLarge(t, backlog, 10_000)
 			}
 			for g.Cursor(backlog) < backlog.HighWatermark() {
@@ -238,8 +238,8 @@ func TestBacklogDelaysOtherStreamLittle(t *testing.T) {
 	}
 }
 
-// Without sequence numbers, or with a producer that it has forgotten, a broker would store a batch behind a rejected
-// one. That batch is already on the link, but must never be completed.
+// Without sequence numbers, or once it has forgotten the producer, a broker would store a batch that follows
+// a rejected one. That batch is already on the wire, but its request must never be completed.
 func TestBatchBehindRejectedOneIsNotStored(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"old records", "at_least_once"} {
@@ -261,17 +261,17 @@ func TestBatchBehindRejectedOneIsNotStored(t *testing.T) {
 			})
 			c.drain(over(link), log)
 			if len(requests) < rejected+3 {
-				t.Fatalf("the broker got %d requests, want some behind the rejected one", len(requests))
+				t.Fatalf("the broker got %d requests, want some after the rejected one", len(requests))
 			}
 			if !bytes.Equal(requests[rejected+1], requests[rejected]) {
-				t.Error("the request behind the rejected one has another batch, want the same one again")
+				t.Error("the request after the rejected one has a different batch, want the same one again")
 			}
-			c.forMode(ModeSequence).expectAll(log) // also without dropping duplicates
+			c.forMode(ModeSequence).expectAll(log) // even without dropping duplicates
 		})
 	}
 }
 
-// Batches of LargeBytes keep their stored bytes, although they would fit into one merged batch.
+// Batches of LargeBytes are sent as stored, even though they would fit in one merged batch.
 func TestLargeBatchesAreNotMerged(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 0)

@@ -34,12 +34,14 @@ func editCursor(t *testing.T, s *sinktest.State, log *sinktest.Log, change func(
 	await.NoError(t, s.PutSync(drain.StateKey(log.ID), drain.EncodeCursor(c)))
 }
 
-// The centre has lost acknowledged records, and the gateway sends them again. The log there ends before them, or it is long
-// again, since another partition writes to it. Then the gateway detects the loss by a refused sequence number.
+// The upstream has lost acknowledged records, and the gateway resends them. Either the upstream log ends
+// before those records, or it has grown again because another partition writes to it. In the second case the
+// gateway detects the loss from a rejected sequence number.
 func TestLostRecordsAreSentAgain(t *testing.T) {
 	for name, others := range map[string]int{"the log is short": 0, "behind other producers": 30} {
 		run(t, name, func(t *testing.T) {
-			// Without topic ids, the edited cursor is like that of a partition that lost the records 60 to 99.
+			// Without topic IDs, the edited cursor looks like that of a partition that has lost records 60 to
+			// 99.
 			c, log := fakeTopic(t, 6, kfake.MaxVersions(kversion.V2_7_0()))
 			state := c.drain(setup{}, log).State
 			editCursor(t, state, log, func(c *drain.Cursor) { c.Position, c.CentreOffset, c.InDoubt = 100, 100, others == 0 })
@@ -57,8 +59,8 @@ func TestLostRecordsAreSentAgain(t *testing.T) {
 	}
 }
 
-// A topic that was deleted and created again gets all records that the gateway still has. If it has fewer partitions, the
-// log gets another target.
+// A topic that was deleted and recreated receives all the records that the gateway still has. If it has fewer
+// partitions, the log gets a new target.
 func TestRecreatedTopic(t *testing.T) {
 	for name, partition := range map[string]int32{"same partitions": 0, "fewer partitions": 1} {
 		run(t, name, func(t *testing.T) {
@@ -73,7 +75,8 @@ func TestRecreatedTopic(t *testing.T) {
 	}
 }
 
-// A recreated topic accepts the next batch of an open sender. Its offset gives the topic away.
+// A recreated topic accepts the next batch from an open sender, but the returned offset reveals what
+// happened.
 func TestRecreatedTopicIsNoticedByItsOffsets(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 3, kfake.MaxVersions(kversion.V4_0_0()))
@@ -90,22 +93,22 @@ func TestRecreatedTopicIsNoticedByItsOffsets(t *testing.T) {
 	})
 }
 
-// A topic was deleted and created again during a drain. The gateway continued in the new topic, and crashed.
-// After the restart, it must not send these records again under another producer id.
+// A topic was deleted and recreated during a drain. The gateway continued in the new topic and then crashed.
+// After restarting, it must not resend those records under a different producer ID.
 func TestRecreatedTopicInDoubt(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)
 		state := c.drain(setup{}, log).State
 		editCursor(t, state, log, func(c *drain.Cursor) {
 			c.Position, c.CentreOffset, c.InDoubt = 30, 3000, true
-			c.Target.TopicID = [16]byte{1, 2, 3} // of the deleted topic
+			c.Target.TopicID = [16]byte{1, 2, 3} // ID of the deleted topic
 		})
 		c.drain(setup{state: state}, log.Fill(t, 5, 10))
 		c.expectAll(log)
 	})
 }
 
-// While a topic was created again, the broker refused the first batches in flight, and stored later ones.
+// While a topic was being recreated, the broker rejected the first batches in flight and stored later ones.
 func TestRecreatedTopicWithGap(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)
@@ -116,7 +119,7 @@ func TestRecreatedTopicWithGap(t *testing.T) {
 		await.NoError(t, err)
 		editCursor(t, state, log, func(c *drain.Cursor) {
 			c.Position, c.InDoubt, c.Seed = 10, true, 1
-			c.Target.TopicID = [16]byte{1, 2, 3} // of the deleted topic
+			c.Target.TopicID = [16]byte{1, 2, 3} // ID of the deleted topic
 		})
 		c.drain(setup{state: state}, log.Fill(t, 5, 10))
 		all := log.Values()
@@ -124,8 +127,8 @@ func TestRecreatedTopicWithGap(t *testing.T) {
 	})
 }
 
-// A topic was deleted and created again while the gateway had no records to send. Another producer has
-// written to the new topic, so its end does not show that records are missing.
+// A topic was deleted and recreated while the gateway had nothing to send. Another producer has written to
+// the new topic, so its end offset does not reveal that records are missing.
 func TestRecreatedTopicWhileIdle(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 2)
@@ -133,7 +136,7 @@ func TestRecreatedTopicWhileIdle(t *testing.T) {
 		g := c.gateway(setup{}, log)
 		g.AwaitDrained(nil, log)
 		c.remove("t")
-		time.Sleep(2 * MetadataMaxAge) // the gateway requests the metadata, and the topic is missing
+		time.Sleep(2 * MetadataMaxAge) // the gateway refreshes the metadata while the topic is missing
 		c.create("t", 1)
 		c.drain(setup{}, other)
 		g.Until("all records are sent again", func(s drain.Status) bool { return s.Uplink.Records >= 40 })
@@ -142,8 +145,8 @@ func TestRecreatedTopicWhileIdle(t *testing.T) {
 	})
 }
 
-// The uplink changes to another cluster, which gets the records from the cursor on. In an empty topic, brokers after
-// Kafka 4.2 accept only 0 as the first sequence number.
+// The uplink switches to another cluster, which receives the records from the cursor onward. In an empty
+// topic, brokers newer than Kafka 4.2 only accept 0 as the first sequence number.
 func TestUplinkToAnotherCluster(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		first, log := fakeTopic(t, 5, kfake.ClusterID("first"))
@@ -161,8 +164,8 @@ func TestUplinkToAnotherCluster(t *testing.T) {
 	})
 }
 
-// Two gateways have copies of a log, and their uplink changes to another cluster. One of them has an older
-// cursor. Still no record is stored twice in the new cluster.
+// Two gateways have copies of a log, and their uplink switches to another cluster. Even though one of them
+// has an older cursor, no record is stored twice in the new cluster.
 func TestCopiedLogsMoveToAnotherCluster(t *testing.T) {
 	for _, positions := range [][]int64{{50, 100}, {100, 50}} {
 		run(t, fmt.Sprint(positions), func(t *testing.T) {
@@ -180,7 +183,8 @@ func TestCopiedLogsMoveToAnotherCluster(t *testing.T) {
 	}
 }
 
-// A gateway takes a drain over. Its metadata is from before the topic was created again, and the cursor from after that.
+// A gateway takes over a drain. Its metadata predates the recreation of the topic, but the cursor was written
+// afterwards.
 func TestTakeoverWithStaleMetadata(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := fakeCentre(t, kfake.SeedTopics(2, "t"))

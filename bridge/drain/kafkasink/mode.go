@@ -12,18 +12,18 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// Mode is the protection against duplicate records at the centre.
+// Mode selects how the sink prevents duplicate records upstream.
 type Mode uint8
 
 const (
-	ModeAuto        Mode = iota // ModeSequence if the brokers support its requests, else ModeAtLeastOnce
-	ModeSequence                // the broker's idempotence check
-	ModeAtLeastOnce             // none: readers can drop duplicates by their id
+	ModeAuto        Mode = iota // ModeSequence if the brokers support the requests it needs, otherwise ModeAtLeastOnce
+	ModeSequence                // rely on the broker's idempotence check
+	ModeAtLeastOnce             // no protection; consumers can drop duplicates by ID
 )
 
 var modeNames = [...]string{"auto", "sequence", "at_least_once"}
 
-// String returns the mode's name in a configuration.
+// String returns the name of the mode as it appears in the config.
 func (m Mode) String() string {
 	if int(m) < len(modeNames) {
 		return modeNames[m]
@@ -31,7 +31,8 @@ func (m Mode) String() string {
 	return "unknown"
 }
 
-// ParseMode returns the mode of that name. An empty name is ModeAuto.
+// ParseMode returns the mode with the given name, or an error if there is none. The empty string means
+// ModeAuto.
 func ParseMode(name string) (Mode, error) {
 	if i := slices.Index(modeNames[:], name); i >= 0 {
 		return Mode(i), nil
@@ -42,19 +43,20 @@ func ParseMode(name string) (Mode, error) {
 	return ModeAuto, fmt.Errorf("uplink mode %q: want one of %s", name, strings.Join(modeNames[:], ", "))
 }
 
-// produceZstd is the first version of Produce with zstd.
+// produceZstd is the first Produce version that supports zstd.
 const produceZstd = 7
 
-// choice is the mode for a cluster.
+// choice is the mode that was selected for a cluster.
 type choice struct {
 	mode     Mode
 	reason   string
 	tooOld   string  // see drain.Uplink.TooOld
-	cluster  string  // its id
-	replaced *choice // the choice before tryOtherMode; nil: this one follows from the brokers' versions
+	cluster  string  // cluster ID
+	replaced *choice // the choice before tryOtherMode, or nil if this one is based on the brokers' API versions
 }
 
-// selectMode returns the mode for brokers with these requests. configured is the mode in the configuration.
+// selectMode selects the mode for brokers that support the given API versions. configured is the mode set in
+// the config.
 func selectMode(configured Mode, versions map[kmsg.Key]int16) choice {
 	var lacks []string
 	for _, key := range []kmsg.Key{kmsg.InitProducerID, kmsg.ListOffsets, kmsg.Fetch} {
@@ -62,14 +64,15 @@ func selectMode(configured Mode, versions map[kmsg.Key]int16) choice {
 			lacks = append(lacks, key.Name())
 		}
 	}
-	// DescribeProducers marks Kafka 2.8, which also brought the ids that tell a topic from an earlier one of its name.
+	// DescribeProducers indicates Kafka 2.8, which also introduced the IDs that distinguish a topic from an
+	// earlier one with the same name.
 	_, isRecent := versions[kmsg.DescribeProducers]
 	c := choice{mode: configured, reason: "set in the configuration"}
 	switch {
 	case configured == ModeAtLeastOnce:
 		return c
 	case len(lacks) > 0:
-		c.tooOld = fmt.Sprintf("the brokers lack %s, which exactly once needs: records may arrive twice", strings.Join(lacks, ", "))
+		c.tooOld = fmt.Sprintf("the brokers lack %s, which exactly-once delivery needs: records may arrive twice", strings.Join(lacks, ", "))
 	case !isRecent:
 		c.tooOld = "the brokers lack DescribeProducers, as Event Hubs and Kafka before 2.8 do: sequence numbers stop most duplicates, and others are reported"
 	}
@@ -87,14 +90,16 @@ func selectMode(configured Mode, versions map[kmsg.Key]int16) choice {
 	return c
 }
 
-// rejectsProducerIDs reports whether err may mean that a broker takes no batch with a producer id, although it offers InitProducerID.
+// rejectsProducerIDs reports whether err may mean that a broker rejects all batches with a producer ID, even
+// though it offers InitProducerID.
 func rejectsProducerIDs(err error) bool {
 	return errors.Is(err, kerr.UnsupportedForMessageFormat) || errors.Is(err, kerr.UnsupportedVersion)
 }
 
-// tryOtherMode is called when an uncompressed batch was rejected with an error of rejectsProducerIDs. In ModeAuto the sink then
-// tries at_least_once, unless the cluster has already stored a batch with a producer id. It returns to sequence mode if that is
-// rejected, too. The result is true if the batch should be sent again at once.
+// tryOtherMode is called when an uncompressed batch was rejected with an error that matches
+// rejectsProducerIDs. In ModeAuto the sink then tries at_least_once, unless the cluster has already stored a
+// batch with a producer ID. If that is rejected too, it switches back to sequence mode. The result reports
+// whether the batch should be resent immediately.
 func (s *Sink) tryOtherMode(used Mode, cause error) bool {
 	if s.cfg.Mode != ModeAuto || s.hasNumbered.Load() {
 		return false
@@ -102,7 +107,7 @@ func (s *Sink) tryOtherMode(used Mode, cause error) bool {
 	before := s.uplink.chosen.Load()
 	switch {
 	case used == ModeSequence && before.mode == ModeSequence:
-		lacks := fmt.Sprintf("the brokers reject batches with a producer id (%s), which exactly once needs: records may arrive twice", kafka.Code(cause))
+		lacks := fmt.Sprintf("the brokers reject batches with a producer id (%s), which exactly-once delivery needs: records may arrive twice", kafka.Code(cause))
 		s.uplink.choose(&choice{mode: ModeAtLeastOnce, reason: lacks + ", each with the same cistern.id", tooOld: lacks, cluster: before.cluster, replaced: before})
 		s.cfg.Logger.Warn("trying at_least_once mode", "reason", lacks)
 	case used == ModeAtLeastOnce && before.replaced != nil:

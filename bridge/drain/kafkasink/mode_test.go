@@ -28,7 +28,7 @@ func TestParseMode(t *testing.T) {
 	}
 }
 
-// In at_least_once mode each record has an id, and duplicates have the same one.
+// In at_least_once mode every record has an ID, which its duplicates share.
 func TestRecordIDs(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newCentre(t).forMode(ModeAtLeastOnce)
@@ -61,7 +61,7 @@ func TestRecordIDs(t *testing.T) {
 	})
 }
 
-// After a change of the mode, the drain continues at its position, also after a crash.
+// After a mode change, the drain resumes from its position, even after a crash.
 func TestModeChanges(t *testing.T) {
 	t.Parallel()
 	for _, from := range modes {
@@ -88,7 +88,8 @@ func TestModeChanges(t *testing.T) {
 	}
 }
 
-// Brokers before Kafka 2.8 get all records, and the status says that exactly once is not assured.
+// Brokers older than Kafka 2.8 receive all records, and the status says that exactly-once delivery is not
+// guaranteed.
 func TestOldBrokers(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -128,7 +129,7 @@ func TestBrokersWithoutFetch(t *testing.T) {
 	}
 }
 
-// If the batches in doubt of sequence mode can't be looked up, at_least_once mode continues all the same.
+// If the batches left in doubt by sequence mode can't be looked up, at_least_once mode continues anyway.
 func TestModeChangeWithoutLookup(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 30)
@@ -140,7 +141,8 @@ func TestModeChangeWithoutLookup(t *testing.T) {
 	})
 }
 
-// A broker offers InitProducerID, but rejects batches that have a producer id. The gateway changes its mode, and says so.
+// A broker offers InitProducerID but rejects batches that have a producer ID. The gateway switches modes and
+// reports it.
 func TestBrokerRejectsProducerIDs(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 5)

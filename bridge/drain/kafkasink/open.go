@@ -10,14 +10,19 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Open returns a sender for a flow of partition p, and sets the cursor
-// to the flow's position at the centre. It implements drain.Sink.
+// Open returns a sender for a flow of partition p and sets the cursor to the flow's upstream position. It
+// implements [drain.Sink].
+//
+// Use [drain.KindOf] to classify its errors. The kind is [drain.Denied] if an operator has to intervene, for
+// example because a permission is missing or the topic can't be created. Network errors have the kind
+// [drain.Retry].
 func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
 	name, err := s.topicOf(p, c)
 	if err != nil {
 		return nil, err
 	}
-	// The cursor of another gateway may be newer than this one's metadata. Its topic would look like a deleted one.
+	// A cursor written by another gateway may be newer than this gateway's metadata, which would make its
+	// topic look deleted.
 	cluster, topic, err := s.topic(ctx, name, metadata.Origin(p.Stream), opening.First)
 	if err != nil {
 		return nil, err
@@ -32,13 +37,14 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	target := centrePartition{sink: s, leader: at.Leader, to: to}
 	newSender, err := target.open(ctx, c, opening, mode)
 	if err != nil {
-		s.topics.setStale(name) // the partition may have another leader now
+		s.topics.setStale(name) // the partition may have a new leader
 		return nil, classify(s.advise(err, requestInfo{topic: name, mode: mode}))
 	}
 	return newSender, nil
 }
 
-// open connects to the partition's leader, has the cursor located, and takes the lease for old records if they need one.
+// open connects to the partition's leader, locates the cursor, and acquires the lease if the records are old
+// enough to need one.
 func (p centrePartition) open(ctx context.Context, c *drain.Cursor, opening drain.Opening, mode Mode) (*sender, error) {
 	broker, err := p.sink.brokerSender(ctx, connKey{p.leader, opening.Flow})
 	if err != nil {
@@ -68,8 +74,8 @@ func (p centrePartition) open(ctx context.Context, c *drain.Cursor, opening drai
 	return newSender, err
 }
 
-// target returns the target of p. It stays the same while the topic has that partition. So records with the
-// same key stay in one partition when the topic gets more partitions.
+// target returns the upstream target of p. The target does not change as long as the topic still has that
+// partition, so records with the same key stay together when partitions are added to the topic.
 func (s *Sink) target(p metadata.PartitionID, c *drain.Cursor, cluster *kafka.Cluster, topic kafka.Topic) drain.Target {
 	count := int32(len(topic.Partitions))
 	to := drain.Target{Cluster: cluster.ID, Topic: topic.Name, TopicID: topic.ID}

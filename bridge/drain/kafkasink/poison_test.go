@@ -16,7 +16,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// hasRecord returns a function that reports whether a batch has the record at an offset.
+// hasRecord returns a function that reports whether a batch contains the record at offset.
 func hasRecord(t *testing.T, log *sinktest.Log, offset int64) func(b []byte) bool {
 	return func(b []byte) bool {
 		for r, err := range batch.Records(b, batch.DecodedBytesMax) {
@@ -31,7 +31,8 @@ func hasRecord(t *testing.T, log *sinktest.Log, offset int64) func(b []byte) boo
 	}
 }
 
-// The quarantine has a refused record as it was stored, although it was sent with another time.
+// The dead-letter queue holds a rejected record as it was stored, even though it was sent with a different
+// timestamp.
 func TestPoisonRecordIsQuarantined(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 4)
@@ -42,13 +43,13 @@ func TestPoisonRecordIsQuarantined(t *testing.T) {
 		g.expectQuarantined("t/0@45-45 INVALID_RECORD")
 		for r, err := range batch.Records(g.Quarantine.Get("t/0@45-45 INVALID_RECORD").Batch, batch.DecodedBytesMax) {
 			if err != nil || r.Offset != 45 || r.Timestamp != 1 || !bytes.Equal(r.Value, log.Value(45)) {
-				t.Errorf("record in the quarantine: got %+v, %v; want the record at offset 45 unchanged", r, err)
+				t.Errorf("record in the dead-letter queue: got %+v, %v; want the record at offset 45 unchanged", r, err)
 			}
 		}
 	})
 }
 
-// If a topic refuses all records, the partition stops, and only a few records are quarantined.
+// If a topic rejects all records, the partition stops, and only a few records are dead-lettered.
 func TestTopicRefusesAllRecords(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 40)
@@ -56,7 +57,7 @@ func TestTopicRefusesAllRecords(t *testing.T) {
 		g := c.gateway(setup{}, log)
 		g.awaitState(drain.StateStopped)
 		if n := len(g.Quarantine.Names()); n != drain.RefusedRunMax {
-			t.Errorf("got %d quarantined batches, want %d", n, drain.RefusedRunMax)
+			t.Errorf("got %d dead-lettered batches, want %d", n, drain.RefusedRunMax)
 		}
 		fault.Remove()
 		g.Drainer.RetryNow()
@@ -85,7 +86,8 @@ func TestBitFlipOnFlash(t *testing.T) {
 	}
 }
 
-// The centre returns CORRUPT_MESSAGE for a batch that is good on flash. The batch is sent again, not quarantined.
+// The upstream returns CORRUPT_MESSAGE for a batch that is intact on disk. The batch is resent, not
+// dead-lettered.
 func TestBitFlipOnUplink(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)

@@ -34,8 +34,8 @@ func (c *testCentre) describeProducer(producer int64, lastSequence int32) (forge
 	return func() { forgotten.Store(true) }
 }
 
-// If DescribeProducers lists the flow's producer id, the gateway reads no records at the centre. The test
-// responds as Kafka and Redpanda do, since kfake lists only transactional producers.
+// If DescribeProducers lists the flow's producer ID, the gateway does not read any upstream records. The test
+// responds the way Kafka and Redpanda do, because kfake only lists transactional producers.
 func TestPositionFromDescribeProducers(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 30)
@@ -50,8 +50,9 @@ func TestPositionFromDescribeProducers(t *testing.T) {
 	})
 }
 
-// The leader lists a batch that its followers don't have yet, and then dies. Its successor has never heard of the producer.
-// The cursor does not pass that batch. If the broker hides its log end offset it does, and returns when the batch is gone.
+// The leader lists a batch that its followers don't have yet, and then dies. Its successor has never heard of
+// the producer. The cursor does not advance past that batch. If the broker hides its log end offset, the
+// cursor does advance, and moves back once the batch is gone.
 func TestListedRecordsAreLost(t *testing.T) {
 	for name, showsLogEnd := range map[string]bool{"Apache Kafka": true, "no log end offset": false} {
 		run(t, name, func(t *testing.T) {
@@ -88,8 +89,9 @@ func TestListedRecordsAreLost(t *testing.T) {
 	}
 }
 
-// A gateway that can't look up its position sends the batches in doubt again after a crash. The broker recognizes the last five
-// as duplicates. If there are more, or they were merged, the gateway continues with another producer id, and reports them.
+// A gateway that can't look up its position resends the batches in doubt after a crash. The broker recognizes
+// the last five as duplicates. If there are more, or they were merged, the gateway continues with a new
+// producer ID and reports them.
 func TestCrashWithoutLookup(t *testing.T) {
 	for blindness, blind := range blindBrokers {
 		for name, test := range map[string]struct {
@@ -108,7 +110,7 @@ func TestCrashWithoutLookup(t *testing.T) {
 				g := c.drain(setup{state: crashed}, log.Fill(t, 10, 10))
 				restore()
 				c.expectReported(log, g)
-				if test.isExact && blindness != emptyList { // there the gateway has no batch yet by which it could tell
+				if test.isExact && blindness != emptyList { // with an empty list, the gateway has no batch yet that would let it tell
 					g.expectNoReport()
 				}
 			})
@@ -116,7 +118,7 @@ func TestCrashWithoutLookup(t *testing.T) {
 	}
 }
 
-// Clean restarts repeat nothing and report nothing, whatever the broker lacks.
+// Clean restarts neither resend nor report anything, whatever features the broker lacks.
 func TestRestartsWithoutLookup(t *testing.T) {
 	for name, blind := range blindBrokers {
 		run(t, name, func(t *testing.T) {
@@ -133,7 +135,7 @@ func TestRestartsWithoutLookup(t *testing.T) {
 	}
 }
 
-// The status names a missing READ permission.
+// The status reports a missing READ permission.
 func TestMissingReadPermissionIsShown(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 1)
@@ -146,7 +148,8 @@ func TestMissingReadPermissionIsShown(t *testing.T) {
 
 const emptyList = "no producer ids, and an empty list of producers"
 
-// blindBrokers make a broker one at which the gateway can't recognize its batches, until restore is called.
+// blindBrokers are ways to prevent the gateway from recognizing its batches on a broker, until restore is
+// called.
 var blindBrokers = map[string]func(*testCentre) (restore func()){
 	"no READ": func(c *testCentre) func() {
 		return c.fail(kerr.TopicAuthorizationFailed, kmsg.Fetch, kmsg.DescribeProducers).Remove
@@ -162,7 +165,8 @@ var blindBrokers = map[string]func(*testCentre) (restore func()){
 	},
 }
 
-// withoutIDs is a sink whose broker serves batches without their producers, as one does that stores single records.
+// withoutIDs is a sink whose broker serves batches without their producer IDs, like a broker that stores
+// individual records.
 type withoutIDs struct{ drain.Sink }
 
 func (s withoutIDs) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
@@ -184,7 +188,7 @@ func (r readerWithoutIDs) Headers(ctx context.Context, offset int64, maxBytes in
 	return headers, bytes, err
 }
 
-// On a slow link, a scan ends after its time. The records in doubt are then sent again, and reported.
+// On a slow link, a scan stops at its time limit. The records in doubt are then resent and reported.
 func TestScanEndsOnSlowLink(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 0)
@@ -202,8 +206,8 @@ func TestScanEndsOnSlowLink(t *testing.T) {
 	})
 }
 
-// A lost response does not stop a gateway without the right to read. It repeats its merged batch with the same
-// boundaries, although more records are waiting by then.
+// A lost response does not stop a gateway that lacks the READ permission. It resends its merged batch with
+// the same boundaries, even though the backlog has grown by then.
 func TestLostResponseWithoutReadRight(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 3)
@@ -226,8 +230,8 @@ func TestLostResponseWithoutReadRight(t *testing.T) {
 	})
 }
 
-// A broker may respond DUPLICATE_SEQUENCE_NUMBER to a merged batch of which it has only the first records. The
-// others must not count as delivered.
+// A broker may respond with DUPLICATE_SEQUENCE_NUMBER to a merged batch when it only has the first records.
+// The rest must not count as delivered.
 func TestDuplicateResponseToOverlappingBatch(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 3)
@@ -244,8 +248,8 @@ func TestDuplicateResponseToOverlappingBatch(t *testing.T) {
 	})
 }
 
-// The target stays the same when the topic gets more partitions. At another cluster, or in a topic with fewer
-// partitions, it is chosen anew.
+// The target does not change when partitions are added to the topic. It is chosen again in another cluster,
+// or if the topic has fewer partitions.
 func TestTargetPartition(t *testing.T) {
 	p := metadata.PartitionID{Stream: "s", Partition: 5}
 	topic := func(n int) kafka.Topic { return kafka.Topic{Name: "t", Partitions: make([]kafka.TopicPartition, n)} }
@@ -254,7 +258,7 @@ func TestTargetPartition(t *testing.T) {
 		targetOf     func(metadata.PartitionID) int64
 		first        int32 // target in a new topic with 3 partitions
 		fewer        int32 // target after the topic was replaced by one with 2 partitions
-		otherCluster int32 // target in a topic with 4 partitions at another cluster
+		otherCluster int32 // target in a topic with 4 partitions in another cluster
 	}{
 		"partition's number": {nil, 2, 1, 1},
 		"site's number":      {func(p metadata.PartitionID) int64 { return 1<<40 + 1 + int64(p.Partition) }, 1, 0, 2},
@@ -272,7 +276,7 @@ func TestTargetPartition(t *testing.T) {
 				}
 			}
 			if to := s.target(p, &c, &kafka.Cluster{ID: "other"}, topic(4)); to.Partition != test.otherCluster {
-				t.Errorf("target at another cluster: got %d, want %d", to.Partition, test.otherCluster)
+				t.Errorf("target in another cluster: got %d, want %d", to.Partition, test.otherCluster)
 			}
 		})
 	}

@@ -14,10 +14,11 @@ import (
 	"cistern/segstore/batch"
 )
 
-// postSettings are the settings of topics that Post creates. Compaction leaves the latest value of each key, but not in
-// the last segment. With 500 gateways and a report of 600 bytes a minute, 10 minutes are 3 MB. Readers need the time of
-// arrival, since the clock of a gateway may be wrong. Reports also work without any of these. The second values are for
-// hosted clusters, which reject small segments: Confluent Cloud those below 50 MiB.
+// postSettings is the config of the topics that Post creates. Compaction keeps only the latest value of each
+// key, but skips the active segment. With 500 gateways that each send a 600-byte report per minute, a
+// 10-minute segment holds 3 MB. Consumers need the arrival time because a gateway's clock may be wrong.
+// Reports still work without any of these settings. The second value of a setting is a fallback for hosted
+// clusters that reject small segments; Confluent Cloud rejects those below 50 MiB.
 var postSettings = []kafka.Setting{
 	{Name: "cleanup.policy", Value: "compact"},
 	{Name: "message.timestamp.type", Value: "LogAppendTime"},
@@ -27,17 +28,17 @@ var postSettings = []kafka.Setting{
 	{Name: "segment.ms", Value: "14400000"},
 }
 
-// Post implements drain.Poster. The topic should be compacted, and is created like that. Post needs no producer id, since
-// the value may arrive twice.
+// Post implements [drain.Poster]. The topic should be compacted, and is created that way. Post needs no
+// producer ID, because duplicates of the value are allowed. Use [drain.KindOf] to classify its errors.
 func (s *Sink) Post(ctx context.Context, topic, key string, value []byte) error {
 	err := s.post(ctx, topic, key, value)
 	if err != nil {
-		s.posts.Delete(topic) // a partition may have another leader
+		s.posts.Delete(topic) // a partition may have a new leader
 	}
 	return classifyProduce(s.advise(err, requestInfo{topic: topic, mode: ModeAtLeastOnce}))
 }
 
-// postTarget is a topic for posts.
+// postTarget is a topic that Post writes to.
 type postTarget struct {
 	kafka.Topic
 	codec metadata.Codec // gzip, unless the topic has rejected it
@@ -101,7 +102,8 @@ func createCommand(server string, topic kafka.NewTopic) string {
 	return command
 }
 
-// openPosts returns the metadata of a topic for posts. It creates a missing topic if Config.CreateTopics allows this.
+// openPosts returns the metadata of a topic for posts. It creates the topic if it is missing and
+// Config.CreateTopics is set.
 func (s *Sink) openPosts(ctx context.Context, name string) (kafka.Topic, error) {
 	topic, err := s.postTopic(ctx, name)
 	if !errors.Is(err, kerr.UnknownTopicOrPartition) {
@@ -122,7 +124,7 @@ func (s *Sink) openPosts(ctx context.Context, name string) (kafka.Topic, error) 
 	}
 }
 
-// postTopic returns the metadata of a topic, or an error if it can't be used now.
+// postTopic returns the metadata of a topic, or an error if the topic is currently unusable.
 func (s *Sink) postTopic(ctx context.Context, name string) (kafka.Topic, error) {
 	cluster, err := s.client.Metadata(ctx, name)
 	if err != nil {

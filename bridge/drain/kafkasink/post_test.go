@@ -54,7 +54,7 @@ func TestPost(t *testing.T) {
 	g.AwaitDrained(nil, paused)
 }
 
-// A centre that takes no posts takes all records. The error has a command as its cure.
+// An upstream that rejects posts still receives all records. The error suggests a command as the fix.
 func TestPostRefused(t *testing.T) {
 	const topic = "cistern.status"
 	refuseProduce := func(e *kerr.Error) func(*testCentre) {
@@ -73,10 +73,10 @@ func TestPostRefused(t *testing.T) {
 		kind    drain.ErrorKind
 		want    string
 	}{
-		"no topic":  {func(*testCentre) {}, drain.Denied, "--create --topic cistern.status --partitions 1 --config cleanup.policy=compact"},
-		"no right":  {refuseProduce(kerr.TopicAuthorizationFailed), drain.Denied, "--operation Write"},
-		"refused":   {refuseProduce(kerr.InvalidRecord), drain.Refused, "--describe --topic cistern.status"},
-		"no leader": {refuseProduce(kerr.NotLeaderForPartition), drain.Retry, "NOT_LEADER"},
+		"no topic":      {func(*testCentre) {}, drain.Denied, "--create --topic cistern.status --partitions 1 --config cleanup.policy=compact"},
+		"no permission": {refuseProduce(kerr.TopicAuthorizationFailed), drain.Denied, "--operation Write"},
+		"rejected":      {refuseProduce(kerr.InvalidRecord), drain.Refused, "--describe --topic cistern.status"},
+		"no leader":     {refuseProduce(kerr.NotLeaderForPartition), drain.Retry, "NOT_LEADER"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := tcpCentre(t, kfake.SeedTopics(1, "records"))
@@ -92,7 +92,7 @@ func TestPostRefused(t *testing.T) {
 			log.Fill(t, 1, 10)
 			g.AwaitDrained(nil, log)
 			if u := g.sink.Uplink(); u.State != drain.UplinkUp || u.Ups != 1 {
-				t.Errorf("the uplink is %s for the %d. time", u.State, u.Ups)
+				t.Errorf("the uplink is %s, and has come up %d times", u.State, u.Ups)
 			}
 		})
 	}

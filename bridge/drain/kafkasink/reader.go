@@ -13,14 +13,15 @@ import (
 	"cistern/segstore/batch"
 )
 
-// centrePartition is the partition at the centre to which a flow is drained. It implements drain.Reader.
+// centrePartition is the upstream partition that a flow is drained to. It implements drain.Reader.
 type centrePartition struct {
 	sink   *Sink
 	to     drain.Target
-	leader int32 // node id of its leader
+	leader int32 // node ID of the partition's leader
 }
 
-// optional returns drain.ErrUnavailable if err shows that the brokers lack a request or deny it, and otherwise err.
+// optional wraps err in drain.ErrUnavailable if it shows that the brokers don't support a request or deny it.
+// Other errors are returned unchanged.
 func optional(err error) error {
 	if err != nil && kindOf(err) == drain.Denied && !errors.Is(err, kafka.ErrAuth) {
 		return fmt.Errorf("%w: %w", drain.ErrUnavailable, err)
@@ -28,7 +29,8 @@ func optional(err error) error {
 	return err
 }
 
-// hint is optional for a request that only saves work. Any final error code makes it unavailable.
+// hint handles the error of a request that is only an optimization. It is like optional, but any
+// non-retriable error code also counts as unavailable.
 func hint(err error) error {
 	if isFinal(err) {
 		return fmt.Errorf("%w: %w", drain.ErrUnavailable, err)
@@ -65,7 +67,7 @@ func (p centrePartition) Offset(ctx context.Context, which drain.Bound) (int64, 
 }
 
 func (p centrePartition) OffsetForTime(ctx context.Context, timestamp int64) (int64, error) {
-	if p.sink.topics.replacesTimes(p.to.Topic) { // with the broker's time, which may be earlier than the gateway's
+	if p.sink.topics.replacesTimes(p.to.Topic) { // the broker's timestamps may be earlier than the gateway's
 		return 0, drain.ErrUnavailable
 	}
 	offset, err := p.sink.client.OffsetForTime(ctx, p.leader, p.to.Topic, p.to.Partition, timestamp)
@@ -108,7 +110,7 @@ func (p centrePartition) fetch(ctx context.Context, offset int64, maxBytes int) 
 	return f.Batches, optional(err)
 }
 
-// Lease does not wait for a coordinator, unlike a sender of old records. Some clusters have none.
+// Lease does not wait for a coordinator, unlike a sender of old records, because some clusters have none.
 func (p centrePartition) Lease(ctx context.Context, producer int64) (lease.Entry, error) {
 	group := p.register(producer).group
 	var at kafka.GroupOffset
@@ -129,7 +131,8 @@ func (p centrePartition) NewProducer(ctx context.Context) (id int64, epoch int16
 	return p.sink.client.InitProducerID(ctx)
 }
 
-// noteRead notes for the status whether the gateway may read the topic. err is the result of a request that needs READ.
+// noteRead records for the status whether the gateway is allowed to read the topic. err is the result of a
+// request that needs READ.
 func (p centrePartition) noteRead(err error) {
 	switch {
 	case err == nil:
@@ -138,7 +141,7 @@ func (p centrePartition) noteRead(err error) {
 		detail := p.sink.fillIn(`without READ on topic "{topic}", the last records before a crash may arrive twice, and a restore may go unnoticed: `+
 			allow+"--operation Read --topic {topic}`", requestInfo{topic: p.to.Topic})
 		if p.sink.fallbacks.Set(drain.NoLookups, p.to.Topic, detail) {
-			p.sink.cfg.Logger.Warn("can't look up which records upstream has", "reason", detail)
+			p.sink.cfg.Logger.Warn("can't look up which records the upstream has", "reason", detail)
 		}
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Run keeps the metadata and the state of the uplink up to date until ctx ends. All other methods use them.
+// Run keeps the metadata and the uplink state up to date until ctx is canceled, and then returns nil. The
+// other methods depend on it.
 func (s *Sink) Run(ctx context.Context) error {
 	s.mu.Lock()
 	s.running = ctx
@@ -37,7 +38,7 @@ func (s *Sink) Run(ctx context.Context) error {
 		} else {
 			isNew := s.hasNewTopic(cluster, ids)
 			if isNew {
-				s.uplink.Become(drain.UplinkConnecting, nil) // when it is up again, drains look up their positions
+				s.uplink.Become(drain.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
 			}
 			s.uplink.setUp(cluster)
 			if isNew {
@@ -51,9 +52,9 @@ func (s *Sink) Run(ctx context.Context) error {
 	}
 }
 
-// hasNewTopic reports whether a topic was deleted and created again, or the cluster is another one. The open
-// senders can't detect this, since a broker accepts any sequence number from an unknown producer. ids has the
-// last id of each topic, also while the topic is missing.
+// hasNewTopic reports whether a topic was deleted and recreated, or the uplink now leads to a different
+// cluster. Open senders can't detect this themselves, because a broker accepts any sequence number from an
+// unknown producer. ids holds the last known ID of each topic, and keeps it while the topic is missing.
 func (s *Sink) hasNewTopic(cluster *kafka.Cluster, ids map[string][16]byte) (isNew bool) {
 	if before := s.uplink.Status().ClusterID; before != "" && before != cluster.ID {
 		s.cfg.Logger.Warn("the uplink leads to another cluster", "from", before, "to", cluster.ID)
@@ -61,11 +62,11 @@ func (s *Sink) hasNewTopic(cluster *kafka.Cluster, ids map[string][16]byte) (isN
 		isNew = true
 	}
 	for name, topic := range cluster.Topics {
-		if topic.ID == [16]byte{} { // the topic is missing, or the broker does not report ids
+		if topic.ID == [16]byte{} { // the topic is missing, or the broker does not report IDs
 			continue
 		}
 		if id, known := ids[name]; known && id != topic.ID {
-			s.cfg.Logger.Warn("the topic was deleted and created again", "topic", name)
+			s.cfg.Logger.Warn("the topic was deleted and recreated", "topic", name)
 			isNew = true
 		}
 		ids[name] = topic.ID
@@ -73,7 +74,8 @@ func (s *Sink) hasNewTopic(cluster *kafka.Cluster, ids map[string][16]byte) (isN
 	return isNew
 }
 
-// chooseMode chooses the mode, once for each cluster. It checks brokers that were too old again: they may have been updated.
+// chooseMode selects the mode once per cluster. Brokers that were too old are checked again, since they may
+// have been upgraded.
 func (s *Sink) chooseMode(ctx context.Context, cluster *kafka.Cluster) error {
 	before := s.uplink.chosen.Load()
 	isChosen := before != nil && before.cluster == cluster.ID
@@ -86,7 +88,7 @@ func (s *Sink) chooseMode(ctx context.Context, cluster *kafka.Cluster) error {
 	}
 	c := selectMode(s.cfg.Mode, versions)
 	c.cluster = cluster.ID
-	if isChosen && (c == *before || c.mode != before.mode) { // open senders have the mode
+	if isChosen && (c == *before || c.mode != before.mode) { // open senders still use the previous mode
 		return nil
 	}
 	s.cfg.Logger.Info("uplink mode chosen", "mode", c.mode.String(), "reason", c.reason, "cluster", cluster.ID)
@@ -95,15 +97,15 @@ func (s *Sink) chooseMode(ctx context.Context, cluster *kafka.Cluster) error {
 	return nil
 }
 
-// waitForRefresh waits until new metadata is needed. If the uplink is up, this is after a RetryNow, after
-// ProbeInterval without a response of any broker, or after MetadataMaxAge. If it is down, it is after a RetryNow
-// or the back-off. The result is false if ctx has ended.
+// waitForRefresh blocks until the metadata should be refreshed. While the uplink is up, that is after a
+// RetryNow, after ProbeInterval without a response from any broker, or after MetadataMaxAge. While it is
+// down, it is after a RetryNow or the backoff. It returns false if ctx is canceled.
 func (s *Sink) waitForRefresh(ctx context.Context, wait time.Duration, up bool) bool {
 	refreshed := time.Now()
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	if up {
-		// Calls of RetryNow during this pause cause only one request.
+		// All calls to RetryNow during this delay are coalesced into one request.
 		select {
 		case <-ctx.Done():
 			return false
@@ -127,7 +129,7 @@ func (s *Sink) waitForRefresh(ctx context.Context, wait time.Duration, up bool) 
 	}
 }
 
-// stop ends all senders, and waits for their goroutines.
+// stop stops all senders and waits for their goroutines to exit.
 func (s *Sink) stop() {
 	s.mu.Lock()
 	s.running = nil

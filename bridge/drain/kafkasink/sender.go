@@ -21,41 +21,41 @@ type sender struct {
 	broker *brokerSender
 	mode   Mode
 	to     drain.Target
-	id     int64 // producer id, -1 in at_least_once mode
+	id     int64 // producer ID, or -1 in at_least_once mode
 	epoch  int16
 
 	halted     bool // no more batches are sent; guarded by brokerSender.mu
 	unanswered int  // batches in flight; guarded by brokerSender.mu
 
-	// Only the goroutine that reads the responses uses these.
-	ackedEnd    int64 // the upstream offset behind the last acknowledged batch
-	hasGoneBack bool  // a batch was stored before it
+	// These fields are only used by the goroutine that reads responses.
+	ackedEnd    int64 // the upstream offset just past the last acknowledged batch
+	hasGoneBack bool  // a batch was stored below ackedEnd
 
 	remembers time.Duration // Traits.Remembers
-	old       bool          // the sender is for records older than remembers
+	old       bool          // the sender is for records older than Traits.Remembers
 	lease     *lease.Lease  // nil if the sender needs none
 }
 
-// producerBatch is a batch in the queue of a broker sender, or in flight.
+// producerBatch is a batch that is queued in a broker sender or in flight.
 type producerBatch struct {
 	sender *sender
 	batch  kafka.Batch
-	first  int64 // offset of the first record on flash
+	first  int64 // offset of the first record in the local log
 	count  int32
-	held   bool // the sender is serial, and its previous batch was in flight when this one was taken from the queue
+	held   bool // the sender is serial, and its previous batch was still in flight when this one was dequeued
 	sent   bool // set just before the batch is sent; only for senders with a lease
 	done   func(centreOffset int64, err error)
 
 	latest     int64         // the latest timestamp
-	isCurrent  bool          // when it was queued, its timestamps were the centre's time, as far as that was known
+	isCurrent  bool          // its timestamps matched the estimated upstream time when it was queued
 	clockAhead time.Duration // Traits.ClockAhead at that time
 }
 
-// Target returns the topic and partition at the centre.
+// Target returns the upstream topic and partition.
 func (s *sender) Target() string { return s.to.String() }
 
-// Send sets the batch's producer id and sequence number, in place, and queues it. The checksum is corrected,
-// not computed anew, so it stays wrong if the batch was damaged.
+// Send rewrites the batch's producer ID and sequence number in place and queues it. The checksum is patched
+// rather than recomputed, so a corrupt batch still fails the broker's check.
 func (s *sender) Send(b []byte, h *batch.Header, sequence int32, done func(int64, error)) {
 	rewrite := batch.Rewrite{
 		BaseOffset:  0,
@@ -68,8 +68,8 @@ func (s *sender) Send(b []byte, h *batch.Header, sequence int32, done func(int64
 	var space [batch.HeaderLen]byte
 	header, err := rewrite.AppendHeader(space[:0], b)
 	if err != nil {
-		// The drain has checked this header, so this should not
-		// happen. If it does, the drain checks the stored batch again.
+		// The drain has already validated this header, so this should not happen. If it does, the drain
+		// checks the stored batch again.
 		done(-1, &drain.Error{Kind: drain.Corrupt, Reason: "REWRITE", Err: fmt.Errorf("batch of offsets %d to %d: %w", h.BaseOffset, h.LastOffset(), err)})
 		return
 	}
@@ -88,13 +88,13 @@ func (s *sender) Send(b []byte, h *batch.Header, sequence int32, done func(int64
 	s.broker.send(p)
 }
 
-// fetchZstd is the first version of Fetch with zstd.
+// fetchZstd is the first Fetch version that supports zstd.
 const fetchZstd = 10
 
 // Traits implements drain.Sender.
 func (s *sender) Traits() drain.Traits {
 	version := s.broker.conn.Version(kmsg.Produce)
-	if s.broker.conn.Version(kmsg.Fetch) < fetchZstd { // nobody could read such batches, not even the lookup of the position
+	if s.broker.conn.Version(kmsg.Fetch) < fetchZstd { // nobody could read zstd batches back, not even the position lookup
 		version = min(version, produceZstd-1)
 	}
 	t := s.sink.topics.traits(s.to.Topic, version)
@@ -107,13 +107,14 @@ func (s *sender) Traits() drain.Traits {
 	return t
 }
 
-// isSerial reports whether the broker may get a batch only after it has stored the one before. Without sequence numbers,
-// or if it has forgotten the producer, it would store a batch behind a rejected one.
+// isSerial reports whether the broker may receive a batch only after it has stored the previous one. Without
+// sequence numbers, or once it has forgotten the producer, the broker would store a batch that follows a
+// rejected one.
 func (s *sender) isSerial() bool { return s.mode == ModeAtLeastOnce || s.old }
 
-// Close withdraws all queued batches. If batches are in flight, it closes
-// the connection, so that they don't take up a slow uplink: another gateway
-// sends their records again. Other partitions then send theirs again, too.
+// Close withdraws all queued batches. If any batches are in flight, it also closes the connection so that
+// they don't tie up a slow uplink, since another gateway is going to resend their records. Other partitions
+// on the connection then have to resend their batches too.
 func (s *sender) Close() {
 	unanswered := s.broker.withdraw(s)
 	if s.lease != nil {
@@ -124,8 +125,9 @@ func (s *sender) Close() {
 	}
 }
 
-// noteOffsets requests new metadata, once, if a batch was stored before the previous one. A recreated topic accepts batches
-// without an error, and would otherwise go unnoticed for up to MetadataMaxAge.
+// noteOffsets triggers a metadata refresh, once, if a batch was stored at a lower offset than the previous
+// one. A recreated topic accepts batches without an error, and would otherwise go unnoticed for up to
+// MetadataMaxAge.
 func (s *sender) noteOffsets(base, end int64) {
 	if base < s.ackedEnd && !s.hasGoneBack {
 		s.hasGoneBack = true
@@ -138,7 +140,7 @@ func (s *sender) noteOffsets(base, end int64) {
 func (p *producerBatch) finish(r kafka.Produced) {
 	switch {
 	case r.Err == nil:
-		// In its response to a duplicate, Kafka gives the batch's own timestamp as the time of arrival.
+		// In the response to a duplicate, Kafka returns the batch's own timestamp as the log append time.
 		isEcho := r.LogAppendTime == p.latest && !p.isCurrent
 		p.sender.sink.topics.setStored(p.sender.to.Topic, r.LogAppendTime > 0 && !isEcho)
 		p.sender.sink.clock.noteStored()
@@ -152,19 +154,19 @@ func (p *producerBatch) finish(r kafka.Produced) {
 		}
 		p.done(centreOffset, nil)
 	case p.isDuplicate(r):
-		p.done(-1, nil) // stored before, at an unknown offset
+		p.done(-1, nil) // already stored, at an unknown offset
 	default:
 		p.fail(p.refusalError(r))
 	}
 }
 
-// isDuplicate reports whether the broker says that it has all of the batch already. DUPLICATE_SEQUENCE_NUMBER proves that
-// only for the first record: the broker may have it from a shorter batch.
+// isDuplicate reports whether the broker says that it already has the entire batch. DUPLICATE_SEQUENCE_NUMBER
+// only proves that for the first record, which the broker may have received in a shorter batch.
 func (p *producerBatch) isDuplicate(r kafka.Produced) bool {
 	return errors.Is(r.Err, kerr.DuplicateSequenceNumber) && p.count == 1
 }
 
-// refusalError returns the error for a refused batch. It also updates the state of the topic.
+// refusalError returns the error for a rejected batch, and updates the topic's state accordingly.
 func (p *producerBatch) refusalError(r kafka.Produced) error {
 	sink, topic := p.sender.sink, p.sender.to.Topic
 	if mayRefuseCodec(r.Err) {
@@ -192,8 +194,8 @@ func (p *producerBatch) refusalError(r kafka.Produced) error {
 	return err
 }
 
-// invalidRange returns the offsets of invalid records, up
-// to the first gap. indexes are their indexes in the batch.
+// invalidRange returns the offsets of the first contiguous run of invalid records, given their indexes in the
+// batch.
 func (p *producerBatch) invalidRange(indexes []int32) (r drain.Range) {
 	slices.Sort(indexes)
 	for i, index := range indexes {
@@ -208,8 +210,8 @@ func (p *producerBatch) invalidRange(indexes []int32) (r drain.Range) {
 	return r
 }
 
-// fail reports a failure to the drain. If the broker knows the producer, it then rejects the batches behind this one.
-// Those of a serial sender are not sent: see brokerSender.setAnswered.
+// fail reports a failure to the drain. If the broker knows the producer, it will reject the batches that
+// follow this one. A serial sender does not send them at all; see brokerSender.setAnswered.
 func (p *producerBatch) fail(err error) {
 	p.done(-1, err)
 	if p.sender.isSerial() {

@@ -17,38 +17,39 @@ import (
 
 // Limits of the sink.
 const (
-	// RequestBytesDefault is the size limit of a Produce request. A single batch may be larger.
+	// RequestBytesDefault is the default size limit of a Produce request. A single batch may exceed it.
 	RequestBytesDefault = 1 << 20
-	// RequestsInFlightMax is the number of unanswered requests on a connection. It is more than one partition needs, so
-	// that a partition's new records rarely wait for responses to the others.
+	// RequestsInFlightMax is the maximum number of outstanding requests on a connection. It is more than one
+	// partition needs, so that a partition's new records rarely have to wait for responses to other
+	// partitions.
 	RequestsInFlightMax = 16
-	// ProbeInterval is the time without a response of any broker after which the sink probes the uplink.
+	// ProbeInterval is how long the sink goes without a response from any broker before it probes the uplink.
 	ProbeInterval = 30 * time.Second
 	// MetadataMaxAge is the age at which the sink refreshes the metadata.
 	MetadataMaxAge = 5 * time.Minute
-	// RefreshIntervalMin is the least time between two metadata
-	// requests. Failures of many partitions cause only one.
+	// RefreshIntervalMin is the minimum time between two metadata requests, so that failures on many
+	// partitions trigger only one request.
 	RefreshIntervalMin = 20 * time.Millisecond
 )
 
-// Config has the cluster and the settings of a [Sink].
+// Config configures a [Sink] and its connection to the cluster.
 type Config struct {
 	Client kafka.Config
 	Site   string
-	Topic  string // template of the topic at the centre, e.g. "{stream}" or "{site}.{stream}"; empty: "{stream}"
-	// OnlyStream is the stream whose records go to a fixed topic, which is a Topic without {stream}.
+	Topic  string // template for the upstream topic, e.g. "{site}.{stream}"; defaults to "{stream}"
+	// OnlyStream is the stream whose records go to a fixed topic, that is, a Topic without {stream}.
 	OnlyStream string
 
 	// CreateTopics allows the sink to create missing topics. They get the cluster's default number of
-	// partitions, but at least as many as Partitions returns. If Partitions is nil, this is 1. They keep
-	// records, and their timestamps, without a time limit if the cluster allows that.
+	// partitions, but no fewer than Partitions returns (1 if Partitions is nil). If the cluster allows it,
+	// they keep records and their timestamps without a time limit.
 	CreateTopics bool
 	Partitions   func(stream string) int32
-	// TargetOf returns a number for a partition. In a topic with n partitions, the target is partition
-	// TargetOf mod n. All gateways that may have the partition's log must return the same. If nil, the
-	// partition's own number is used.
+	// TargetOf maps a partition to a number. In a topic with n partitions, the target partition is that
+	// number mod n. It must return the same number on every gateway that may hold the partition's log. If
+	// nil, the partition's own number is used.
 	TargetOf func(p metadata.PartitionID) int64
-	// State is the gateway's own, for what the sink has learned about the retention of topics. It may be nil.
+	// State is gateway-local storage for what the sink has learned about topic retention. It may be nil.
 	State drain.State
 
 	Mode         Mode // protection against duplicates
@@ -64,24 +65,25 @@ type Sink struct {
 	client *kafka.Client
 	uplink uplink
 	topics topics
-	old    oldRecords // state of the leases for old records
+	old    oldRecords // lease state for old records
 	clock  centreClock
 
 	fallbacks   drain.Fallbacks
-	hasNumbered atomic.Bool // the cluster has stored a batch with a producer id
+	hasNumbered atomic.Bool // the cluster has stored a batch with a producer ID
 
-	// posts has the postTarget of each name that Post has used. They are not in topics: problems with them must not end
-	// the senders of records.
+	// posts maps each topic name that Post has used to its postTarget. These topics are tracked separately,
+	// because problems with them must not stop the record senders.
 	posts sync.Map
 
 	mu      sync.Mutex
 	running context.Context // the context of Run, nil if Run is not running
 	group   sync.WaitGroup  // all goroutines of the sink
 	dials   map[connKey]*dial
-	windows map[connKey]*window // never removed: one for each broker and kind of flow
+	windows map[connKey]*window // one per broker and flow kind; entries are never removed
 }
 
-// New returns a sink. Nothing is dialed before Run.
+// New returns a sink. It does not connect until Run is called. It returns an error if cfg.Topic does not
+// expand to a valid topic name.
 func New(cfg Config) (*Sink, error) {
 	cfg.Topic = cmp.Or(cfg.Topic, "{stream}")
 	if err := checkTemplate(cfg.Topic, cfg.Site); err != nil {
@@ -100,7 +102,7 @@ func New(cfg Config) (*Sink, error) {
 	return s, nil
 }
 
-// checkTemplate returns an error if a template for topics gives no valid names.
+// checkTemplate returns an error if a topic template does not expand to valid names.
 func checkTemplate(template, site string) error {
 	topic := TopicName(template, site, "s")
 	if err := metadata.ValidateStreamName(topic); err != nil {
@@ -109,8 +111,9 @@ func checkTemplate(template, site string) error {
 	return nil
 }
 
-// TopicName returns the topic of a stream upstream. See Config.Topic for the template. Delivery receipts and the audit log always get a topic
-// for each site, so that Kafka's ACLs can keep one site from forging those of another.
+// TopicName returns the upstream topic for a stream; see Config.Topic for the template. Delivery receipts and
+// the audit log always get a separate topic per site, so that Kafka ACLs can prevent one site from forging
+// another's.
 func TopicName(template, site, stream string) string {
 	hasSite := strings.Contains(template, "{site}")
 	switch {
@@ -131,11 +134,12 @@ func hasOwnTopic(stream string) bool {
 
 func isFixed(template string) bool { return !strings.Contains(template, "{stream}") }
 
-// topicOf returns the name of the topic for partition p. Logs that the gateway brought from another site keep their
-// topic: its name may contain the name of that site.
+// topicOf returns the name of the topic for partition p. Orphaned logs that the gateway brought from another
+// site keep their topic, because its name may contain the name of that site.
 //
-// A fixed topic is for Config.OnlyStream. Other streams may be left from an earlier configuration, or come from that of
-// another gateway. They also keep their topic. If they have none, the error has the kind drain.Denied.
+// A fixed topic is reserved for Config.OnlyStream. Other streams may be left over from an earlier config, or
+// come from another gateway's. They keep their topic as well, and if they have none, the error has the kind
+// drain.Denied.
 func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) (string, error) {
 	stream := metadata.Origin(p.Stream)
 	hasTopic := !isFixed(s.cfg.Topic) || stream == s.cfg.OnlyStream || hasOwnTopic(stream)
@@ -162,11 +166,13 @@ func (s *Sink) Uplink() drain.Uplink {
 	return u
 }
 
-// RetryNow ends a back-off, and makes Run request metadata.
+// RetryNow cuts the current backoff short and makes Run request metadata.
 func (s *Sink) RetryNow() { s.uplink.RetryNow() }
 
-// Client returns the sink's client, so that other requests to the centre need no connections of their own. Run closes it.
+// Client returns the sink's client, so that other upstream requests can share its connections. Run closes it
+// on return.
 func (s *Sink) Client() *kafka.Client { return s.client }
 
-// NoteAnswer notes that a broker has answered a request of another package. That answer replaces a probe.
+// NoteAnswer records that a broker has responded to a request made by another package. That response makes a
+// probe unnecessary.
 func (s *Sink) NoteAnswer() { s.uplink.Answered() }

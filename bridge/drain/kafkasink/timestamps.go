@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Kafka's topic settings that decide whether an old record keeps its timestamp.
+// The Kafka topic configs that determine whether an old record keeps its timestamp.
 const (
 	retention     = "retention.ms"
 	timestampType = "message.timestamp.type"
@@ -24,9 +24,9 @@ const (
 
 var noLimit = strconv.FormatInt(math.MaxInt64, 10)
 
-// recordSettings are the settings of the topics that the sink creates for records. Kafka counts retention from a record's
-// timestamp, not from its arrival, so any finite retention is a limit on the length of an outage: see DESIGN.md. The
-// shorter ones are for clusters that reject the longer ones.
+// recordSettings is the config of the topics that the sink creates for records. Kafka measures retention from
+// a record's timestamp, not from its arrival, so any finite retention limits how long an outage can last; see
+// DESIGN.md. The shorter retentions are fallbacks for clusters that reject the longer ones.
 var recordSettings = []kafka.Setting{
 	{Name: retention, Value: "-1"},
 	{Name: retention, Value: "31536000000"}, // 365 days
@@ -37,7 +37,7 @@ var recordSettings = []kafka.Setting{
 	{Name: maxDifference, Value: noLimit},
 }
 
-// keepingSetting returns the entry of recordSettings with which a setting no longer affects old records.
+// keepingSetting returns the entry of recordSettings that stops the named setting from affecting old records.
 func keepingSetting(name string) (s kafka.Setting, ok bool) {
 	i := slices.IndexFunc(recordSettings, func(s kafka.Setting) bool { return s.Name == name })
 	if i < 0 {
@@ -46,8 +46,8 @@ func keepingSetting(name string) (s kafka.Setting, ok bool) {
 	return recordSettings[i], true
 }
 
-// recordFlags returns recordSettings as flags of kafka-topics.sh. It omits the two limits, which are off by default: each
-// makes the command fail on some versions of Kafka.
+// recordFlags returns recordSettings as kafka-topics.sh flags. It omits the two timestamp limits, which are
+// off by default, because each of them makes the command fail on some Kafka versions.
 func recordFlags() (flags string) {
 	for _, name := range []string{retention, timestampType} {
 		s, _ := keepingSetting(name)
@@ -59,26 +59,27 @@ func recordFlags() (flags string) {
 // longOutage is the longest outage that a topic is expected to cover.
 const longOutage = 90 * 24 * time.Hour
 
-// EndangersTimestamps reports whether records lose their timestamps in a topic with these limits: always, or after an
-// outage of less than 90 days.
+// EndangersTimestamps reports whether records lose their timestamps in a topic with these limits, either
+// always or after an outage of less than 90 days.
 func EndangersTimestamps(t drain.Times) bool {
 	isShort := t.AgeMax > 0 && t.AgeMax < longOutage
 	return isShort || t.Replaced && t.Setting != ""
 }
 
-// ExplainTimes describes how a topic treats old records, and how to make it keep their timestamps. t must have a limit. server
-// is the address for Kafka's scripts. fix is empty if none is known.
+// ExplainTimes describes how a topic treats old records and how to make it preserve their timestamps. t must
+// contain a limit. server is the bootstrap address to use in Kafka's scripts. fix is empty if no fix is
+// known.
 func ExplainTimes(topic string, t drain.Times, server string) (fault, fix string) {
 	switch {
 	case t.Setting == "":
-		return fmt.Sprintf("the settings of topic %q can't be read, so it is assumed to delete records that are older than %s", topic, human.Age(t.AgeMax)),
+		return fmt.Sprintf("the config of topic %q can't be read, so it is assumed to delete records that are older than %s", topic, human.Age(t.AgeMax)),
 			"allow this gateway DescribeConfigs on the topic"
 	case t.Replaced:
-		fault = fmt.Sprintf("topic %q replaces the timestamp of each record by the time of its arrival", topic)
+		fault = fmt.Sprintf("topic %q replaces the timestamp of each record with its arrival time", topic)
 	case t.Setting == retention:
 		fault = fmt.Sprintf("topic %q deletes records that are older than %s", topic, human.Age(t.AgeMax))
 	default:
-		fault = fmt.Sprintf("topic %q takes no records older than %s", topic, human.Age(t.AgeMax))
+		fault = fmt.Sprintf("topic %q rejects records older than %s", topic, human.Age(t.AgeMax))
 	}
 	if s, ok := keepingSetting(t.Setting); ok && server != "" {
 		fix = fmt.Sprintf("`kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config %s`", server, topic, s)
@@ -86,7 +87,7 @@ func ExplainTimes(topic string, t drain.Times, server string) (fault, fix string
 	return fault, fix
 }
 
-// timesOf returns how a topic with known settings treats timestamps.
+// timesOf returns how a topic with the given config treats timestamps.
 func timesOf(c kafka.TopicConfig) drain.Times {
 	if c.LogAppendTime {
 		return drain.Times{Replaced: true, Setting: timestampType}
@@ -94,15 +95,17 @@ func timesOf(c kafka.TopicConfig) drain.Times {
 	return drain.Times{AgeMax: c.AgeMax, AheadMax: c.AheadMax, Setting: c.AgeSetting}
 }
 
-// topicIdentity tells a topic from an earlier one of its name, as far as the cluster reports ids.
+// topicIdentity distinguishes a topic from an earlier one with the same name, provided that the cluster
+// reports IDs.
 type topicIdentity struct {
 	Cluster string   `msgpack:"c"`
 	ID      [16]byte `msgpack:"t"`
 }
 
-// savedAge is the age limit of a topic, saved in Config.State if it is longer than retentionAssumed. So a gateway keeps
-// timestamps although it can't read the settings: because it has no permission to, but created the topic; or because the
-// request fails just when a backlog is waiting.
+// savedAge is a topic's age limit, which is saved in Config.State if it is longer than retentionAssumed. It
+// lets a gateway preserve timestamps when it can't read the topic config, either because it created the topic
+// but lacks the permission to read the config, or because the request happens to fail while there is a
+// backlog.
 type savedAge struct {
 	Topic   topicIdentity `msgpack:"id"`
 	AgeMax  time.Duration `msgpack:"a"` // 0 for no limit
@@ -111,7 +114,7 @@ type savedAge struct {
 
 func savedAgeKey(topic string) string { return "upstream-topic/" + topic }
 
-// firstLimits returns the limits to use for a topic until its settings are read.
+// firstLimits returns the limits to use for a topic until its config has been read.
 func (s *Sink) firstLimits(name string, id topicIdentity) topicLimits {
 	limits := assumedLimits
 	limits.topic = id
@@ -125,14 +128,14 @@ func (s *Sink) firstLimits(name string, id topicIdentity) topicLimits {
 	return limits
 }
 
-// saveAge saves the age limit of a topic if it has changed. That is rare, so it is written at once.
+// saveAge saves a topic's age limit if it has changed. Changes are rare, so the write is synchronous.
 func (s *Sink) saveAge(name string, id topicIdentity, c kafka.TopicConfig) {
 	if s.cfg.State == nil {
 		return
 	}
 	var value []byte
 	if c.AgeMax == 0 || c.AgeMax > retentionAssumed {
-		value, _ = msgpack.Marshal(savedAge{id, c.AgeMax, c.AgeSetting}) // it has only strings and numbers
+		value, _ = msgpack.Marshal(savedAge{id, c.AgeMax, c.AgeSetting}) // can't fail: it contains only strings and numbers
 	}
 	if slices.Equal(value, s.cfg.State.Get(savedAgeKey(name))) {
 		return
@@ -142,8 +145,8 @@ func (s *Sink) saveAge(name string, id topicIdentity, c kafka.TopicConfig) {
 	}
 }
 
-// createdConfig returns the limits of a topic that was created with these settings. ok is false if they don't include
-// its retention.
+// createdConfig returns the limits of a topic that was created with the given settings. ok is false if they
+// don't include the retention.
 func createdConfig(applied []kafka.Setting) (c kafka.TopicConfig, ok bool) {
 	values := map[string]string{"cleanup.policy": "delete"}
 	for _, s := range applied {
@@ -152,8 +155,8 @@ func createdConfig(applied []kafka.Setting) (c kafka.TopicConfig, ok bool) {
 	return kafka.ParseTopicConfig(values), values[retention] != ""
 }
 
-// noteCreated takes the age limit of a new topic from the settings that it was created with, unless the brokers have
-// reported them.
+// noteCreated derives a new topic's age limit from the settings it was created with, unless the brokers have
+// already reported its config.
 func (s *Sink) noteCreated(state *topicState, name string, id topicIdentity, applied []kafka.Setting) {
 	config, hasRetention := createdConfig(applied)
 	s.topics.mu.Lock()

@@ -23,7 +23,8 @@ import (
 
 const day = 24 * time.Hour
 
-// rejectSettings makes the cluster reject new topics with one of these settings, each as "name=value" or a prefix of that.
+// rejectSettings makes the cluster reject new topics that have one of these settings, each given as
+// "name=value" or a prefix of that.
 func (c *testCentre) rejectSettings(rejected ...string) {
 	c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.PolicyViolation, Count: -1, When: func(req kmsg.Request) bool {
 		return slices.ContainsFunc(req.(*kmsg.CreateTopicsRequest).Topics[0].Configs, func(s kmsg.CreateTopicsRequestTopicConfig) bool {
@@ -32,30 +33,31 @@ func (c *testCentre) rejectSettings(rejected ...string) {
 	}})
 }
 
-// An old record keeps its timestamp if the topic is known to keep the record. Otherwise it gets a new one, which is reported.
+// An old record keeps its timestamp if the topic is known to retain it. Otherwise it gets a new timestamp,
+// and that is reported.
 func TestTimestampsAfterOutage(t *testing.T) {
 	denySettings := func(c *testCentre) { c.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs) }
 	recreate := func(c *testCentre) { c.remove("t"); c.create("t", 1) }
 	for name, test := range map[string]struct {
 		age     time.Duration
-		before  func(*testCentre) // the first start
-		between func(*testCentre) // if set, the gateway drains a new record and crashes before this
+		before  func(*testCentre) // runs before the first start
+		between func(*testCentre) // if set, the gateway drains a new record and crashes before this runs
 		isKept  bool
 	}{
-		"own topic":                             {age: 14 * day, isKept: true},
-		"own topic, years":                      {age: 800 * day, isKept: true},
-		"own topic without DescribeConfigs":     {age: 14 * day, before: denySettings, isKept: true},
-		"the same after a crash":                {age: 14 * day, before: denySettings, between: func(*testCentre) {}, isKept: true},
-		"settings fail after a crash":           {age: 14 * day, between: denySettings, isKept: true},
-		"own topic, replaced by another":        {age: 14 * day, before: denySettings, between: recreate},
-		"own topic, retention lowered":          {age: 14 * day, between: func(c *testCentre) { c.alter("t", retention, "86400000") }},
-		"cluster lacks a setting":               {age: 14 * day, before: func(c *testCentre) { c.rejectSettings(maxDifference) }, isKept: true},
-		"cluster limits retention":              {age: 60 * day, before: func(c *testCentre) { c.rejectSettings("retention.ms=-1", "retention.ms=3153") }, isKept: true},
-		"cluster limits retention, too old":     {age: 400 * day, before: func(c *testCentre) { c.rejectSettings("retention.ms=-1") }},
-		"cluster rejects any retention":         {age: 14 * day, before: func(c *testCentre) { c.rejectSettings(retention); denySettings(c) }},
-		"foreign topic":                         {age: 14 * day, before: func(c *testCentre) { c.create("t", 1) }},
-		"foreign topic, short outage":           {age: 3 * day, before: func(c *testCentre) { c.create("t", 1) }, isKept: true},
-		"foreign topic without DescribeConfigs": {age: 14 * day, before: func(c *testCentre) { c.create("t", 1); denySettings(c) }},
+		"own topic":                              {age: 14 * day, isKept: true},
+		"own topic, years":                       {age: 800 * day, isKept: true},
+		"own topic without DescribeConfigs":      {age: 14 * day, before: denySettings, isKept: true},
+		"the same after a crash":                 {age: 14 * day, before: denySettings, between: func(*testCentre) {}, isKept: true},
+		"config is unreadable after a crash":     {age: 14 * day, between: denySettings, isKept: true},
+		"own topic, replaced by another":         {age: 14 * day, before: denySettings, between: recreate},
+		"own topic, retention lowered":           {age: 14 * day, between: func(c *testCentre) { c.alter("t", retention, "86400000") }},
+		"cluster lacks a setting":                {age: 14 * day, before: func(c *testCentre) { c.rejectSettings(maxDifference) }, isKept: true},
+		"cluster limits retention":               {age: 60 * day, before: func(c *testCentre) { c.rejectSettings("retention.ms=-1", "retention.ms=3153") }, isKept: true},
+		"cluster limits retention, too old":      {age: 400 * day, before: func(c *testCentre) { c.rejectSettings("retention.ms=-1") }},
+		"cluster rejects any retention":          {age: 14 * day, before: func(c *testCentre) { c.rejectSettings(retention); denySettings(c) }},
+		"existing topic":                         {age: 14 * day, before: func(c *testCentre) { c.create("t", 1) }},
+		"existing topic, short outage":           {age: 3 * day, before: func(c *testCentre) { c.create("t", 1) }, isKept: true},
+		"existing topic without DescribeConfigs": {age: 14 * day, before: func(c *testCentre) { c.create("t", 1); denySettings(c) }},
 	} {
 		run(t, name, func(t *testing.T) {
 			c, log, own := fakeCentre(t), sinktest.NewLog("t", 0), sinktest.NewState()
@@ -79,13 +81,13 @@ func TestTimestampsAfterOutage(t *testing.T) {
 			}
 			want := map[bool]int64{true: 0, false: 3}[test.isKept]
 			if got := drain.LoadRetimed(own.Survive(false)).Streams["t"]; got != want {
-				t.Errorf("after a crash, %d records are reported as retimed, want %d", got, want)
+				t.Errorf("after a crash, %d records are reported as restamped, want %d", got, want)
 			}
 		})
 	}
 }
 
-// countRetimed returns the drain's configuration for counting retimed records in a state.
+// countRetimed returns a drain config that counts restamped records in state.
 func countRetimed(t *testing.T, state drain.State) drain.Config {
 	return drain.Config{OnRetimed: func(p metadata.PartitionID, records int64) {
 		if err := drain.AddRetimed(state, p, records); err != nil {
@@ -94,18 +96,18 @@ func countRetimed(t *testing.T, state drain.State) drain.Config {
 	}}
 }
 
-// appendAged appends one batch whose records have these ages.
+// appendAged appends one batch whose records have the given ages.
 func appendAged(t *testing.T, log *sinktest.Log, ages ...time.Duration) {
 	first := log.EndOffset()
 	log.AppendRecords(t, len(ages), func(r *batch.Record) { r.Timestamp = time.Now().Add(-ages[r.Offset-first]).UnixMilli() })
 }
 
-// A record loses its timestamp only if the topic would reject or delete that very record, whatever shares its batch or is
-// merged with it. Only such records get the header, and are counted.
+// A record loses its timestamp only if the topic would reject or delete that particular record, regardless of
+// what shares its batch or is merged with it. Only those records get the header and are counted.
 func TestOnlyRejectedTimestampsChange(t *testing.T) {
 	const week, none = 7 * day, time.Duration(math.MaxInt64)
 	backlogs := map[string][]time.Duration{
-		"future behind a backlog": {30 * day, 30 * day, 3 * day, 0, -2 * day},
+		"future after a backlog":  {30 * day, 30 * day, 3 * day, 0, -2 * day},
 		"future first":            {-2 * day, 30 * day, -30 * time.Minute, 0},
 		"old between recent ones": {3 * day, 400 * day, 5 * day, 10 * day, 0},
 		"both between":            {0, -400 * day, 6 * day, 9 * day, -3 * time.Hour, time.Minute},
@@ -127,7 +129,7 @@ func TestOnlyRejectedTimestampsChange(t *testing.T) {
 		for backlog, ages := range backlogs {
 			for layout, perBatch := range map[string]int{"one batch": len(ages), "merged": 1} {
 				if isHidden := backlog == "old between recent ones" && perBatch > 1; isHidden && topic.retention != none {
-					continue // nothing rejects that batch, and retention goes by its latest record
+					continue // nothing rejects that batch, and retention is based on its newest record
 				}
 				run(t, name+"/"+backlog+"/"+layout, func(t *testing.T) {
 					c, log := fakeTopic(t, 0, kfake.MaxVersions(kversion.Stable()))
@@ -152,11 +154,11 @@ func TestOnlyRejectedTimestampsChange(t *testing.T) {
 						}
 						hasHeader := slices.ContainsFunc(r.Headers, func(h kgo.RecordHeader) bool { return h.Key == record.HeaderTime })
 						if r.Timestamp.Sub(want).Abs() > time.Minute || hasHeader != isRetimed {
-							t.Errorf("the record of age %v arrived with age %v and headers %v; want it retimed: %t", ages[i], began.Sub(r.Timestamp), r.Headers, isRetimed)
+							t.Errorf("the record of age %v arrived with age %v and headers %v; want it restamped: %t", ages[i], began.Sub(r.Timestamp), r.Headers, isRetimed)
 						}
 					}
 					if got := drain.LoadRetimed(own).Records; got != retimed {
-						t.Errorf("%d records are reported as retimed, want %d", got, retimed)
+						t.Errorf("%d records are reported as restamped, want %d", got, retimed)
 					}
 				})
 			}
@@ -164,7 +166,7 @@ func TestOnlyRejectedTimestampsChange(t *testing.T) {
 	}
 }
 
-// A limit that was learned from a rejection ends when the topic's setting is raised.
+// A limit that was learned from a rejection is lifted when the topic's setting is raised.
 func TestRaisedLimitKeepsTimestamps(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		const after = "message.timestamp.after.max.ms"
@@ -179,12 +181,13 @@ func TestRaisedLimitKeepsTimestamps(t *testing.T) {
 		appendAged(t, log, -day)
 		g.AwaitDrained(nil, log)
 		if got := g.Drainer.Status().Partitions[0].Retimed; got != 1 || fault.Hits() != 1 {
-			t.Errorf("%d records are retimed after %d rejections, want only the first", got, fault.Hits())
+			t.Errorf("%d records are restamped after %d rejections, want only the first", got, fault.Hits())
 		}
 	})
 }
 
-// A topic that replaces all timestamps is reported for each record that was delayed, and for all records of a replay.
+// If a topic replaces all timestamps, this is reported for each delayed record and for all records of a
+// replay.
 func TestLogAppendTimeIsReportedAfterOutage(t *testing.T) {
 	for name, test := range map[string]struct {
 		ages     []time.Duration
@@ -206,13 +209,13 @@ func TestLogAppendTimeIsReportedAfterOutage(t *testing.T) {
 			config.IsReplay = test.isReplay
 			c.drain(setup{drain: config}, log)
 			if got := drain.LoadRetimed(own).Records; got != test.want {
-				t.Errorf("%d records are reported as retimed, want %d", got, test.want)
+				t.Errorf("%d records are reported as restamped, want %d", got, test.want)
 			}
 		})
 	}
 }
 
-// The limits of a deleted topic don't apply to its successor, which would delete the old records at once.
+// The limits of a deleted topic don't apply to its successor, which would delete the old records immediately.
 func TestRecreatedTopicHasItsOwnLimits(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 1)

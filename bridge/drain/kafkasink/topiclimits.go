@@ -13,40 +13,41 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The sink reads the settings of a topic when the topic is first used, after settingsAgeMax, and after a
-// refusal that may come from a changed setting.
+// The sink reads a topic's config when the topic is first used, after settingsAgeMax, and after a rejection
+// that may have been caused by a config change.
 const (
 	settingsAgeMax = MetadataMaxAge
-	// settingsAgeMin limits the requests after many refusals.
+	// settingsAgeMin rate-limits the requests when there are many rejections.
 	settingsAgeMin = 10 * time.Second
-	// settingsTimeout is the time limit of a request for settings.
+	// settingsTimeout is the timeout for a config request.
 	settingsTimeout = 5 * time.Second
-	// settingsPause is the time until the next request after a failed one.
+	// settingsPause is the backoff after a failed config request.
 	settingsPause = time.Hour
-	// codecPause is the time for which a refused codec is not used.
+	// codecPause is how long a rejected codec is avoided.
 	codecPause = time.Hour
-	// retentionAssumed is retention.ms of topics whose settings can't be read: Kafka's default.
+	// retentionAssumed is the retention.ms assumed for topics whose config can't be read. It is Kafka's
+	// default.
 	retentionAssumed = 7 * 24 * time.Hour
 )
 
-// topicLimits has the known limits of a topic. topics.mu guards it.
+// topicLimits holds the known limits of a topic. It is guarded by topics.mu.
 type topicLimits struct {
 	topic      topicIdentity
 	config     kafka.TopicConfig
-	isReported bool      // the brokers have reported config; otherwise it is assumed
+	isReported bool      // config was reported by the brokers rather than assumed
 	hasBatch   bool      // the topic has stored a batch, so config.LogAppendTime is known from the response
-	due        time.Time // when to read the settings again
-	read       time.Time // when they were last read, zero if never
+	due        time.Time // when to read the config again
+	read       time.Time // when the config was last read, zero if never
 
 	gzipUntil  time.Time // until then, the only codecs are gzip and none
 	plainUntil time.Time // until then, batches are not compressed
 }
 
-// assumedLimits are used until a broker has reported a topic's settings, or has stored a batch. They assume
-// that the topic replaces times, so the first batch has the records' own times in headers.
+// assumedLimits apply until a broker has reported a topic's config or stored a batch. They assume that the
+// topic replaces timestamps, so the first batch carries each record's original timestamp in a header.
 var assumedLimits = topicLimits{config: kafka.TopicConfig{LogAppendTime: true, AgeMax: retentionAssumed}}
 
-// traits returns the limits for batches to a topic. version is the version of Produce.
+// traits returns the limits for batches sent to a topic. version is the Produce API version.
 func (t *topics) traits(name string, version int16) (traits drain.Traits) {
 	state := t.state(name)
 	t.mu.Lock()
@@ -76,8 +77,8 @@ func (t *topics) replacesTimes(name string) bool {
 	return state.limits.isReported && state.limits.config.LogAppendTime
 }
 
-// setStored notes that a topic has stored a batch, and whether the response says that the records' times were
-// replaced. Reported settings take precedence, since the response to a duplicate batch always says so.
+// setStored records that a topic has stored a batch, and whether the response says that the timestamps were
+// replaced. A reported config takes precedence, because the response to a duplicate batch always says so.
 func (t *topics) setStored(name string, replaced bool) {
 	state := t.state(name)
 	t.mu.Lock()
@@ -89,7 +90,8 @@ func (t *topics) setStored(name string, replaced bool) {
 	}
 }
 
-// refuseTimes notes that a topic has refused timestamps, so it does not replace them. It returns the topic's settings.
+// refuseTimes records that a topic has rejected timestamps, which means that it does not replace them. It
+// returns the topic's config.
 func (t *topics) refuseTimes(name string) kafka.TopicConfig {
 	state := t.state(name)
 	t.mu.Lock()
@@ -98,7 +100,7 @@ func (t *topics) refuseTimes(name string) kafka.TopicConfig {
 	return state.limits.config
 }
 
-// refuseCodec notes that a topic has refused a codec, and reports whether another codec is left to try.
+// refuseCodec records that a topic has rejected a codec, and reports whether there is another codec to try.
 func (t *topics) refuseCodec(name string, refused metadata.Codec) bool {
 	state := t.state(name)
 	t.mu.Lock()
@@ -116,14 +118,15 @@ func (t *topics) refuseCodec(name string, refused metadata.Codec) bool {
 	return true
 }
 
-// mayRefuseCodec reports whether err may come from an unsupported codec. Azure Event Hubs, for example,
-// answers UNSUPPORTED_FOR_MESSAGE_FORMAT.
+// mayRefuseCodec reports whether err may have been caused by an unsupported codec. Azure Event Hubs, for
+// example, responds with UNSUPPORTED_FOR_MESSAGE_FORMAT.
 func mayRefuseCodec(err error) bool {
 	return errors.Is(err, kerr.UnsupportedCompressionType) || errors.Is(err, kerr.UnsupportedForMessageFormat) ||
 		errors.Is(err, kerr.UnsupportedVersion) || errors.Is(err, kerr.InvalidRequest)
 }
 
-// rereadSettings makes the next metadata request read the topic's settings, at most every settingsAgeMin.
+// rereadSettings makes the next metadata refresh also read the topic's config, at most once every
+// settingsAgeMin.
 func (t *topics) rereadSettings(name string) {
 	state := t.state(name)
 	t.mu.Lock()
@@ -133,8 +136,8 @@ func (t *topics) rereadSettings(name string) {
 	}
 }
 
-// settingsDue returns the topics of the cluster whose settings have to be read. It forgets the limits of a topic that has
-// been replaced by another one of its name.
+// settingsDue returns the topics whose config is due to be read. It resets the limits of any topic that has
+// been replaced by another with the same name.
 func (s *Sink) settingsDue(cluster *kafka.Cluster) (names []string) {
 	s.topics.mu.Lock()
 	defer s.topics.mu.Unlock()
@@ -153,8 +156,8 @@ func (s *Sink) settingsDue(cluster *kafka.Cluster) (names []string) {
 	return names
 }
 
-// readSettings reads the settings of topics when they are due. If
-// the brokers don't report them, the last known ones stay in use.
+// readSettings reads the topic configs that are due. If the brokers don't report them, the last known values
+// remain in use.
 func (s *Sink) readSettings(ctx context.Context, cluster *kafka.Cluster) {
 	names := s.settingsDue(cluster)
 	if len(names) == 0 {
@@ -166,7 +169,7 @@ func (s *Sink) readSettings(ctx context.Context, cluster *kafka.Cluster) {
 	pause := settingsAgeMax
 	if err != nil {
 		pause = settingsPause
-		s.cfg.Logger.Info("the settings of the centre's topics can't be read", "topics", names, "error", err)
+		s.cfg.Logger.Info("can't read the config of upstream topics", "topics", names, "error", err)
 	}
 	for name, config := range configs {
 		s.saveAge(name, topicIdentity{cluster.ID, cluster.Topics[name].ID}, config)

@@ -18,8 +18,8 @@ func TestTraitsFromTopicSettings(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		settings map[string]string
-		denied   bool  // the gateway has no right to read the settings
-		version  int16 // of Produce
+		denied   bool  // the gateway is not allowed to read the config
+		version  int16 // Produce API version
 		want     drain.Traits
 	}{
 		{"Kafka's defaults", nil, false, zstd,
@@ -49,7 +49,7 @@ func TestTraitsFromTopicSettings(t *testing.T) {
 	}
 }
 
-// Before the first response to Produce, the topic is assumed to replace times.
+// Until the first Produce response, the topic is assumed to replace timestamps.
 func TestProduceShowsReplacedTimes(t *testing.T) {
 	var topics topics
 	topics.init()
@@ -67,7 +67,7 @@ func TestProduceShowsReplacedTimes(t *testing.T) {
 
 func TestChangedTopicSettingsAreRead(t *testing.T) {
 	for _, refused := range []bool{false, true} {
-		run(t, map[bool]string{false: "after settingsAgeMax", true: "after a refusal"}[refused], func(t *testing.T) {
+		run(t, map[bool]string{false: "after settingsAgeMax", true: "after a rejection"}[refused], func(t *testing.T) {
 			c, log := fakeTopic(t, 3)
 			g := c.gateway(setup{}, log)
 			g.AwaitDrained(nil, log)
@@ -81,7 +81,7 @@ func TestChangedTopicSettingsAreRead(t *testing.T) {
 			since := time.Now()
 			await.True(t, func() bool { return g.sink.topics.traits("t", 9).BytesMax == 20000 }, "the new size limit")
 			if took := time.Since(since); took > ProbeInterval || refused && took > time.Second {
-				t.Errorf("the settings were read after %v", took)
+				t.Errorf("the config was read after %v", took)
 			}
 		})
 	}

@@ -7,7 +7,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A fixed topic gets the records of one stream. No other stream is mixed into it.
+// A fixed topic receives the records of one stream. No other stream is mixed into it.
 func TestFixedTopic(t *testing.T) {
 	for _, test := range []struct{ template, stream, previous, want string }{
 		{"telemetry", "mqtt", "", "telemetry"},

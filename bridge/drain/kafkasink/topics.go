@@ -15,19 +15,19 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// createdTimeout is the time for which the sink waits until the metadata has a new topic.
+// createdTimeout is how long the sink waits for a new topic to appear in the metadata.
 const createdTimeout = 10 * time.Second
 
-// topics has the state of each topic that the sink uses.
+// topics holds the state of each topic that the sink uses.
 type topics struct {
 	mu     sync.Mutex
 	states map[string]*topicState
 }
 
 type topicState struct {
-	stale    bool          // the metadata may be wrong: a partition may have a new leader
-	creating chan struct{} // token: one goroutine at a time creates the topic
-	created  bool          // by this process
+	stale    bool          // the metadata may be out of date, e.g. a partition may have a new leader
+	creating chan struct{} // semaphore, so that only one goroutine at a time creates the topic
+	created  bool          // this process created the topic
 	limits   topicLimits
 }
 
@@ -51,7 +51,7 @@ func (t *topics) created() (names []string) {
 	return names
 }
 
-// state returns the state of a topic. The first call adds the topic, so that Run requests its metadata.
+// state returns the state of a topic. The first call registers the topic, so that Run requests its metadata.
 func (t *topics) state(name string) *topicState {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -69,8 +69,8 @@ func (t *topics) setStale(name string) {
 	state.stale = true
 }
 
-// clearStale reports whether the metadata of a topic is stale,
-// and clears the mark. The caller then refreshes the metadata.
+// clearStale clears a topic's stale flag and reports whether it was set, in which case the caller must
+// refresh the metadata.
 func (t *topics) clearStale(state *topicState) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -79,8 +79,8 @@ func (t *topics) clearStale(state *topicState) bool {
 	return stale
 }
 
-// topic returns the metadata of a topic and its cluster. It refreshes stale metadata, and creates a missing
-// topic if Config.CreateTopics allows this.
+// topic returns the metadata of a topic and its cluster. It refreshes stale metadata, and creates the topic
+// if it is missing and Config.CreateTopics is set.
 func (s *Sink) topic(ctx context.Context, name, stream string, isStale bool) (*kafka.Cluster, kafka.Topic, error) {
 	state := s.topics.state(name)
 	cluster, err := s.uplink.Await(ctx)
@@ -96,7 +96,8 @@ func (s *Sink) topic(ctx context.Context, name, stream string, isStale bool) (*k
 			return nil, topic, fmt.Errorf("topic %q: no metadata yet", name)
 		}
 	}
-	// This also waits while another partition creates the topic: its limits are known only after that.
+	// This also waits while another partition is creating the topic, because its limits are not known until
+	// then.
 	select {
 	case state.creating <- struct{}{}:
 		defer func() { <-state.creating }()
@@ -118,7 +119,8 @@ func (s *Sink) topic(ctx context.Context, name, stream string, isStale bool) (*k
 	return cluster, topic, nil
 }
 
-// awaitTopic refreshes the metadata until it has the leaders of a new topic, or for createdTimeout.
+// awaitTopic refreshes the metadata until it shows leaders for a new topic, or until createdTimeout has
+// passed.
 func (s *Sink) awaitTopic(ctx context.Context, name string) (*kafka.Cluster, error) {
 	for end := time.Now().Add(createdTimeout); ; {
 		cluster, err := s.uplink.Refresh(ctx)
@@ -128,11 +130,11 @@ func (s *Sink) awaitTopic(ctx context.Context, name string) (*kafka.Cluster, err
 	}
 }
 
-// create creates a missing topic, and returns the metadata with it. If this fails, the error has the command with which an
-// operator can create it. The caller holds the token of state.
+// create creates a missing topic and returns metadata that includes it. On failure, the error contains a
+// command that an operator can use to create the topic. The caller must hold state.creating.
 func (s *Sink) create(ctx context.Context, state *topicState, name, stream string) (*kafka.Cluster, error) {
 	if cluster, isUp := s.uplink.Current(); isUp && cluster.Topics[name].Led() {
-		return cluster, nil // created for another partition
+		return cluster, nil // another partition has created it
 	}
 	topic, command := s.newTopic(name, stream)
 	if !s.cfg.CreateTopics {
@@ -143,7 +145,7 @@ func (s *Sink) create(ctx context.Context, state *topicState, name, stream strin
 		s.topics.mu.Lock()
 		state.created = true
 		s.topics.mu.Unlock()
-		s.cfg.Logger.Info("topic created at the centre", "topic", name, "settings", applied)
+		s.cfg.Logger.Info("topic created upstream", "topic", name, "settings", applied)
 	}
 	if err := s.createError(name, command, err); err != nil {
 		return nil, err
@@ -155,8 +157,8 @@ func (s *Sink) create(ctx context.Context, state *topicState, name, stream strin
 	return cluster, err
 }
 
-// newTopic returns the topic to create for a stream, with at least as many partitions as that has. command creates it by
-// hand; it lacks the closing backquote.
+// newTopic returns the topic to create for a stream, with at least as many partitions as the stream has.
+// command creates it manually; the closing backquote is omitted.
 func (s *Sink) newTopic(name, stream string) (topic kafka.NewTopic, command string) {
 	topic = kafka.NewTopic{Name: name, MinPartitions: 1, Settings: recordSettings}
 	if s.cfg.Partitions != nil {
@@ -169,8 +171,8 @@ func (s *Sink) newTopic(name, stream string) (topic kafka.NewTopic, command stri
 	return topic, command + recordFlags()
 }
 
-// createError returns the error for a topic that can't be created. It has the command with which an operator can do it.
-// It returns nil if the topic exists.
+// createError returns the error for a topic that could not be created, including a command that an operator
+// can use instead. It returns nil if the topic exists.
 func (s *Sink) createError(name, command string, err error) error {
 	code := kafka.Code(err)
 	switch {
@@ -180,7 +182,7 @@ func (s *Sink) createError(name, command string, err error) error {
 		code = "the brokers have no CreateTopics request"
 	case code == "": // no response
 		return s.advise(err, requestInfo{topic: name})
-	case errors.Is(err, kerr.InvalidReplicationFactor): // the centre has fewer brokers than its default
+	case errors.Is(err, kerr.InvalidReplicationFactor): // the cluster has fewer brokers than its default replication factor
 		command += " --replication-factor 1"
 	}
 	kind, reason := drain.Denied, code
@@ -190,11 +192,11 @@ func (s *Sink) createError(name, command string, err error) error {
 	if r, ok := errors.AsType[*kafka.Refusal](err); ok {
 		reason += ", " + r.Message
 	}
-	text := fmt.Sprintf("topic %q does not exist at the centre, and this gateway can't create it (%s): %s`", name, reason, command)
+	text := fmt.Sprintf("topic %q does not exist upstream, and this gateway can't create it (%s): %s`", name, reason, command)
 	return &drain.Error{Kind: kind, Reason: kafka.Code(err), Err: &advisedError{text, err}}
 }
 
-// notAllowedError returns the error for a missing topic if the configuration does not allow to create it.
+// notAllowedError returns the error for a missing topic that the config does not allow the sink to create.
 func notAllowedError(name, command string) error {
-	return &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("topic %q does not exist at the centre, and create_topics = false in [uplink.kafka]: %s`", name, command)}
+	return &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("topic %q does not exist upstream, and create_topics = false in [uplink.kafka]: %s`", name, command)}
 }

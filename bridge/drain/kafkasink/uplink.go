@@ -7,14 +7,14 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// uplink has the state of the uplink, with the last metadata while it is up, and the chosen mode.
+// uplink holds the state of the uplink, the latest metadata while it is up, and the selected mode.
 type uplink struct {
 	drain.UplinkState[*kafka.Cluster]
 
-	chosen atomic.Pointer[choice] // set before the uplink is up for the first time
+	chosen atomic.Pointer[choice] // set before the uplink first comes up
 }
 
-// setUp stores new metadata, and sets the uplink's state to up.
+// setUp stores new metadata and marks the uplink as up.
 func (u *uplink) setUp(c *kafka.Cluster) {
 	chosen := u.chosen.Load()
 	u.Up(c, func(status *drain.Uplink) {
@@ -27,13 +27,14 @@ func (u *uplink) setUp(c *kafka.Cluster) {
 	}, "cluster", c.ID, "brokers", len(c.Brokers))
 }
 
-// choose changes the mode of the next senders, and has Run show it in the status.
+// choose changes the mode for new senders and makes Run publish it in the status.
 func (u *uplink) choose(c *choice) {
 	u.chosen.Store(c)
 	u.RetryNow()
 }
 
-// probe makes Run request metadata now. If err is not nil, the state is connecting until the response.
+// probe makes Run request metadata immediately. If err is not nil, the uplink is in the connecting state
+// until the response arrives.
 func (u *uplink) probe(err error) {
 	if err != nil {
 		u.Become(drain.UplinkConnecting, err)

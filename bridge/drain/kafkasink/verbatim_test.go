@@ -22,8 +22,8 @@ func inAllCodecs(t *testing.T) *sinktest.Log {
 	return log
 }
 
-// The records section of a batch that is not merged is the same at the centre
-// and on flash, byte for byte. Only header fields differ.
+// The records section of an unmerged batch is byte-for-byte identical upstream and on disk. Only header
+// fields differ.
 func TestRecordsAreSentUnchanged(t *testing.T) {
 	log := inAllCodecs(t)
 	// This batch is larger than the drain's read buffer.
@@ -37,7 +37,7 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 			stored := stored(t, log)
 			got := c.fetch(t, log.ID.Stream, len(stored))
 			if len(got) != len(stored) {
-				t.Fatalf("the centre has %d bytes, want %d", len(got), len(stored))
+				t.Fatalf("the upstream has %d bytes, want %d", len(got), len(stored))
 			}
 			for len(stored) > 0 {
 				onFlash, restStored, err := batch.Next(stored)
@@ -54,17 +54,17 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 					t.Errorf("%s batch of offset %d: the records section differs", a.Codec(), a.BaseOffset)
 				}
 				if b.Attributes != a.Attributes || b.BaseTimestamp != a.BaseTimestamp || b.MaxTimestamp != a.MaxTimestamp || b.Count != a.Count {
-					t.Errorf("header at the centre: got %+v, want the attributes, times and count of %+v", b, a)
+					t.Errorf("upstream header: got %+v, want the attributes, times and count of %+v", b, a)
 				}
 				if b.Producer != (batch.Producer{ID: producer, Epoch: 0, Sequence: int32(a.BaseOffset)}) {
-					t.Errorf("producer at the centre: got %+v, want id %d, sequence %d", b.Producer, producer, a.BaseOffset)
+					t.Errorf("upstream producer: got %+v, want id %d, sequence %d", b.Producer, producer, a.BaseOffset)
 				}
 			}
 		})
 	}
 }
 
-// fetch returns the encoded batches of partition 0, at least size bytes.
+// fetch returns at least size bytes of encoded batches from partition 0.
 func (c *testCentre) fetch(t *testing.T, topic string, size int) []byte {
 	t.Helper()
 	k := kafka.New(kafka.Config{Brokers: c.seeds, Dial: c.dial})
@@ -86,7 +86,7 @@ func (c *testCentre) fetch(t *testing.T, topic string, size int) []byte {
 			all, rest, next = append(all, b...), r, h.NextOffset()
 		}
 		if next == before {
-			t.Fatalf("the centre has no batch at offset %d; got %d bytes, want %d", next, len(all), size)
+			t.Fatalf("the upstream has no batch at offset %d; got %d bytes, want %d", next, len(all), size)
 		}
 	}
 	return all

@@ -7,12 +7,13 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// throttleShownFor is how long the status names the quota after a broker's throttle time is over.
+// throttleShownFor is how long the status keeps reporting the quota after a broker's throttle time has
+// expired.
 const throttleShownFor = 10 * time.Second
 
 const quotaBottleneck = "Kafka throttles this gateway: raise its quota, producer_byte_rate or request_percentage, with kafka-configs.sh"
 
-// describeWaiting sets Awaited and Bottleneck from the connections for Produce requests.
+// describeWaiting fills in u.Awaited and u.Bottleneck from the state of the Produce connections.
 func (s *Sink) describeWaiting(u *drain.Uplink) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -28,7 +29,7 @@ func (s *Sink) describeWaiting(u *drain.Uplink) {
 		if !ok {
 			continue
 		}
-		if throttledUntil.After(since) { // the broker reads no request until then
+		if throttledUntil.After(since) { // the broker does not read requests until then
 			since = throttledUntil
 		}
 		if u.Awaited.Since.IsZero() || since.Before(u.Awaited.Since) {
@@ -38,16 +39,17 @@ func (s *Sink) describeWaiting(u *drain.Uplink) {
 	}
 }
 
-// speedKeptFor is how long a measurement outlasts requests that are too small for a new one.
+// speedKeptFor is how long a measurement stays valid while requests are too small to produce a new one.
 const speedKeptFor = time.Minute
 
-// speed is a rate that the link has reached. It is too low rather than too high, since a response time includes queues.
+// speed is a transfer rate that the link has achieved. It errs on the low side, because response times
+// include queueing.
 type speed struct {
-	bytesPerSecond float64 // 0: not known
+	bytesPerSecond float64 // 0 if unknown
 	at             time.Time
 }
 
-// note notes the response time of a request. That of a small one says nothing about the link's rate.
+// note updates the rate from a request's response time. Small requests say nothing about the link's rate.
 func (s *speed) note(bytes int, took time.Duration) {
 	switch {
 	case bytes >= WindowBytesMin:

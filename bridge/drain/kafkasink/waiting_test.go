@@ -48,7 +48,8 @@ func TestAwaited(t *testing.T) {
 	})
 }
 
-// Otherwise a proxy that stops forwarding in the middle of a catch-up would look like a slow link for minutes.
+// The estimate must follow the link's speed. Otherwise a proxy that stops forwarding in the middle of a
+// catch-up would look like a slow link for minutes.
 func TestTransferTimeFollowsTheLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const large = 200 << 10
@@ -57,7 +58,7 @@ func TestTransferTimeFollowsTheLink(t *testing.T) {
 			bytes      int
 			took, want time.Duration
 		}{
-			{1000, time.Millisecond, 100 * time.Second}, // fits into the burst of any shaper
+			{1000, time.Millisecond, 100 * time.Second}, // fits in the burst allowance of any traffic shaper
 			{large / 2, time.Second, 2 * time.Second},
 			{large / 2, 10 * time.Second, 20 * time.Second},
 			{1000, time.Second, 20 * time.Second},

@@ -7,43 +7,47 @@ import (
 	"cistern/bridge/drain"
 )
 
-// Sizes of a window.
+// Window sizes and timing.
 const (
-	// WindowBytesMin is the smallest limit of unanswered bytes, for the slowest uplink.
+	// WindowBytesMin is the lowest limit on bytes in flight, used on the slowest uplinks.
 	WindowBytesMin = 8 << 10
-	// windowBytesInitial fills 5 Mbit/s at a round trip of 100 ms, and takes 4 s at 256 kbit/s.
+	// windowBytesInitial saturates 5 Mbit/s at a round-trip time of 100 ms, and takes 4 s to send at 256
+	// kbit/s.
 	windowBytesInitial = 128 << 10
-	// windowBytesUnproven is the part of a window that a new connection may use. That takes 14 s at 9.6 kbit/s.
+	// windowBytesUnproven is how much of its window a new connection may use. It takes 14 s to send at 9.6
+	// kbit/s.
 	windowBytesUnproven = 16 << 10
-	// windowBytesSmall is the size below which only the request timeout shrinks a window. The delay may come from other
-	// traffic on the uplink, and the drain must not yield all of it.
+	// windowBytesSmall is the size below which a window only shrinks to avoid the request timeout. The delay
+	// may be caused by other traffic on the uplink, and the drain must not give up its entire share.
 	windowBytesSmall = 64 << 10
 
-	// batchesPerWindow is the number of merged batches that fill a window. While one waits for its response,
-	// the others keep the uplink busy.
+	// batchesPerWindow is the number of merged batches that fill a window. While one is waiting for its
+	// response, the others keep the uplink busy.
 	batchesPerWindow = 3
-	// A window grows until a response takes delayRoundTrips times as long as the fastest one, or delayMin if that is
-	// longer. It shrinks at twice that time.
+	// A window grows until a response takes delayRoundTrips times as long as the fastest one, or delayMin,
+	// whichever is longer. It shrinks at twice that delay.
 	delayRoundTrips = 3
 	delayMin        = time.Second
-	// holdAfterShrink is the time for which a window does not grow again. It would only return to the size that was too large.
+	// holdAfterShrink is how long a window is kept from growing after it has shrunk. It would only grow back
+	// to the size that was too large.
 	holdAfterShrink = 30 * time.Second
 )
 
-// window limits the unanswered bytes of a connection. It grows while responses are fast, until the uplink is full. It
-// shrinks when they take long: more bytes would only wait in a queue, delay the records of other streams, and at last
-// run into the request timeout. After a timeout, the next connection continues with a smaller window.
+// window limits the bytes in flight on a connection. It grows while responses are fast, until the uplink is
+// saturated. It shrinks when they are slow, because more bytes would only sit in a queue, delay the records
+// of other streams, and eventually hit the request timeout. After a timeout, the next connection starts with
+// a smaller window.
 type window struct {
 	min, max int
 	timeout  time.Duration // the request timeout
 
 	mu         sync.Mutex
 	size       int
-	requests   int           // unanswered
-	sending    int           // unanswered bytes
-	fastest    time.Duration // the shortest response time on the present connection; 0: no response yet
-	provenRate float64       // bytes per second that the present connection has carried at least
-	resized    time.Time     // responses to earlier requests don't change the size again
+	requests   int           // requests in flight
+	sending    int           // bytes in flight
+	fastest    time.Duration // the shortest response time on the current connection, or 0 before the first response
+	provenRate float64       // lower bound on the current connection's throughput, in bytes per second
+	resized    time.Time     // last size change; responses to earlier requests don't change the size again
 	shrunk     time.Time     // when slow responses last made it smaller
 	speed      speed
 }
@@ -52,7 +56,7 @@ type window struct {
 type sentRequest struct {
 	bytes int
 	at    time.Time
-	ahead int // unanswered bytes of earlier requests at that time
+	ahead int // bytes of earlier requests that were in flight at that time
 }
 
 func newWindow(requestBytes int, timeout time.Duration) *window {
@@ -64,8 +68,9 @@ func newWindow(requestBytes int, timeout time.Duration) *window {
 	}
 }
 
-// room returns the number of bytes that may be sent now. If starved is set, one batch of any size may be sent: with
-// less than two requests in flight, the uplink would stand still while a response is awaited.
+// room returns the number of bytes that may be sent now. If starved is true, one batch of any size may be
+// sent, because with fewer than two requests in flight the uplink would sit idle while waiting for a
+// response.
 func (w *window) room() (bytes int, starved bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -73,8 +78,9 @@ func (w *window) room() (bytes int, starved bool) {
 	return room, w.requests < 2 && room > 0
 }
 
-// requestBytes returns the size up to which batches share a request: half of the window. A larger request would leave
-// room only for one that is too small to keep the uplink busy for a round trip, and the two sizes would then alternate.
+// requestBytes returns the size up to which batches are combined into one request, which is half the window.
+// After a larger request, the remaining space would be too small to keep the uplink busy for a round trip,
+// and large and small requests would then alternate.
 func (w *window) requestBytes() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -88,15 +94,16 @@ func (w *window) preferredBytes() int {
 	return max(1, w.usable()/batchesPerWindow)
 }
 
-// usable returns the part of the window that the connection has shown to carry in half the request timeout. So its first
-// batch is small, and that response time is little more than the round trip.
+// usable returns the part of the window that the connection has shown it can transfer in half the request
+// timeout. As a result, the first batch on a connection is small, and its response time is little more than
+// the round-trip time.
 func (w *window) usable() int {
 	proven := max(windowBytesUnproven, w.provenRate*w.timeout.Seconds()/2)
 	return int(min(proven, float64(w.size)))
 }
 
-// sent notes that a request is sent. extra is the time to add to
-// the request timeout, for a batch that is larger than the window.
+// sent records that a request is being sent. extra is the time to add to the request timeout if the request
+// is larger than the window.
 func (w *window) sent(bytes int) (r sentRequest, extra time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -108,7 +115,7 @@ func (w *window) sent(bytes int) (r sentRequest, extra time.Duration) {
 	return r, time.Duration(float64(w.timeout) * float64(bytes-w.size) / float64(w.size))
 }
 
-// answered notes the response to a request.
+// answered records the response to a request.
 func (w *window) answered(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -129,23 +136,23 @@ func (w *window) answered(r sentRequest) {
 	}
 }
 
-// delayGoal returns the response time that a full window should have.
+// delayGoal returns the target response time for a full window.
 func (w *window) delayGoal() time.Duration {
 	return min(w.safeDelay(), max(delayMin, delayRoundTrips*w.fastest))
 }
 
-// safeDelay returns the response time that leaves enough margin to the request timeout.
+// safeDelay returns a response time that is safely below the request timeout.
 func (w *window) safeDelay() time.Duration { return w.timeout / 6 }
 
-// isTooLarge reports whether a response that took so long calls for a smaller window.
+// isTooLarge reports whether the given response time calls for a smaller window.
 func (w *window) isTooLarge(r sentRequest, took time.Duration) bool {
-	if r.ahead == 0 || w.size <= windowBytesSmall { // the request did not wait for others, or the window is small already
+	if r.ahead == 0 || w.size <= windowBytesSmall { // the request did not queue behind others, or the window is already small
 		return took > 2*w.safeDelay()
 	}
 	return took > 2*w.delayGoal()
 }
 
-// mayGrow reports whether the window is in use, and a full one would still have fast responses.
+// mayGrow reports whether the window is being used, and responses would still be fast if it were full.
 func (w *window) mayGrow(r sentRequest, took time.Duration) bool {
 	used := r.ahead + r.bytes
 	if used <= w.size/2 || time.Since(w.shrunk) < holdAfterShrink {
@@ -158,7 +165,8 @@ func (w *window) mayGrow(r sentRequest, took time.Duration) bool {
 	return whenFull < w.delayGoal()
 }
 
-// lost notes that a request gets no response, because its connection has ended. The next one may take another route.
+// lost records that a request will get no response because its connection has closed. The next connection may
+// take a different route, so the measurements are reset.
 func (w *window) lost(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -166,7 +174,7 @@ func (w *window) lost(r sentRequest) {
 	w.fastest, w.provenRate = 0, 0
 }
 
-// timedOut notes that a connection has ended by the request timeout.
+// timedOut records that a connection was closed by the request timeout.
 func (w *window) timedOut() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

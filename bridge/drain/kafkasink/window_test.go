@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Slow responses make the window smaller. Fast ones make it larger if it is used. Responses to requests from
-// before the last change have no effect.
+// Slow responses shrink the window. Fast ones grow it if it is being used. Responses to requests sent before
+// the last change have no effect.
 func TestWindowSize(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWindow(1<<20, 30*time.Second)
@@ -59,8 +59,8 @@ func TestWindowSize(t *testing.T) {
 	})
 }
 
-// A window stops growing when requests wait behind others for a second, and shrinks at two. Delay alone does not shrink
-// it below windowBytesSmall.
+// A window stops growing when requests queue behind others for one second, and shrinks at two seconds. Delay
+// alone does not shrink it below windowBytesSmall.
 func TestWindowKeepsQueueShort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWindow(1<<20, 30*time.Second)
@@ -88,14 +88,15 @@ func TestWindowKeepsQueueShort(t *testing.T) {
 	})
 }
 
-// A new connection uses only as much of the window as it has shown to carry in half the request timeout.
+// A new connection only uses as much of the window as it has shown it can transfer in half the request
+// timeout.
 func TestWindowOfNewConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWindow(1<<20, 30*time.Second)
 		check := func(after string, want int) {
 			t.Helper()
 			if room, _ := w.room(); room != want {
-				t.Errorf("after %s: got room for %d bytes, want %d", after, room, want)
+				t.Errorf("after %s: got %d available bytes, want %d", after, room, want)
 			}
 		}
 		check("no response", windowBytesUnproven)

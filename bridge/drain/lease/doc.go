@@ -1,27 +1,29 @@
-// Package lease lets one gateway at a time send the old records of a flow.
+// Package lease ensures that only one gateway at a time sends the old records of a flow.
 //
-// The gateways use an [Entry] at the centre, which has the name of the holder. They can read and write it, but
-// not compare and swap it. So the lease depends on time, as in Fischer's algorithm for mutual exclusion:
+// The gateways share an [Entry], stored upstream, that names the lease holder. They can read and write it,
+// but there is no compare-and-swap. The lease therefore relies on timing, like Fischer's mutual exclusion
+// algorithm:
 //
 //	gateway A:  read "free" ─ write "A" ─ SettleTime ─ read "A" ─ renew ─ send ─ renew ─ send ─ write "free"
 //	gateway B:  read "A" ─ read "A" ─ ... until the entry is free, or has not changed for TakeTime
 //
-// The reasons for the times:
+// The durations are chosen as follows:
 //
-//   - A holder renews the entry every RenewInterval. It sends until HoldTime after it began its last
+//   - The holder renews the entry every RenewInterval. It may send until HoldTime after the start of its last
 //     successful renewal.
-//   - A request arrives within ArriveTime. So if an entry has not changed for HoldTime and ArriveTime, it has no
-//     holder, and the last holder has no request in flight. TakeTime is longer, so that a gateway that has just
-//     written its name can renew it.
-//   - All gateways that have read "free" write their names, and the last write wins. If a gateway's read
-//     and write took at most WriteTime together, it reads the entry again after SettleTime: by then the
-//     others have written as well. A slower write may have replaced the name of a holder. This holder
-//     writes its name again within HoldTime, or stops sending.
-//   - SettleTime is longer than RenewInterval. So a holder keeps its lease even if its entry is deleted,
-//     or a "free" that was sent long ago arrives.
+//   - A request arrives within ArriveTime. So an entry that has not changed for HoldTime plus ArriveTime has
+//     no holder, and the previous holder has no request in flight. TakeTime is longer than that, to give a
+//     gateway that has just written its name time to renew.
+//   - Every gateway that reads "free" writes its own name, and the last write wins. If a gateway's read and
+//     write together took at most WriteTime, it reads the entry again after SettleTime, by which time the
+//     others have written too. A slower write may have overwritten the name of a holder, which then either
+//     writes its name again within HoldTime or stops sending.
+//   - SettleTime is longer than RenewInterval, so a holder keeps its lease even if its entry is deleted or a
+//     long-delayed "free" arrives.
 //
-// Gateways only measure durations, so their clocks may differ.
+// Gateways only measure durations, so their clocks do not have to agree.
 //
-// One case is not covered: a process is stopped between the check of its lease and the write to the connection,
-// and sends too late when it continues. Then only the centre's check of sequence numbers prevents repeated records.
+// One case is not covered: a process that is suspended between checking its lease and writing to the
+// connection sends too late when it resumes. Only the upstream's sequence number check prevents duplicates in
+// that case.
 package lease

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Times of the protocol. They must be the same on all gateways. See the package's comment.
+// Protocol timing, which must be the same on all gateways. See the package documentation.
 const (
 	RenewInterval = 2 * time.Second
 	HoldTime      = 20 * time.Second
@@ -15,57 +15,57 @@ const (
 	TakeTime      = 40 * time.Second
 	WriteTime     = 2 * time.Second
 	SettleTime    = 3 * time.Second
-	// KeepTime is the time for which an unused lease is kept, so that a flow can open its sender again without a wait.
+	// KeepTime is how long an unused lease is kept, so that a flow can reopen its sender without waiting.
 	KeepTime = 2 * time.Second
-	// releaseTime limits the last write, which frees the entry.
+	// releaseTime is the timeout for the final write, which frees the entry.
 	releaseTime = time.Second
 )
 
-// Entry is the state of a flow at the centre.
+// Entry is the state of a flow that is stored upstream.
 type Entry struct {
-	Holder string // random name of the gateway that has the lease; empty: none
-	Count  int64  // number of writes, so that all entries differ
+	Holder string // random name of the lease holder, or empty if there is none
+	Count  int64  // number of writes, which makes every entry unique
 	Mark
 }
 
-// Mark is the position of a flow at the centre.
+// Mark is the upstream position of a flow.
 type Mark struct {
-	Position     int64 // offset behind the last acknowledged record; -1: not known
-	CentreOffset int64 // the target's offset at Position; later records are behind it
+	Position     int64 // offset just past the last acknowledged record, or -1 if unknown
+	CentreOffset int64 // the upstream offset that corresponds to Position; later records come after it
 	Anchored     bool  // the batch before CentreOffset belongs to the flow
 }
 
 // None is the entry of a flow that has no entry yet.
 var None = Entry{Mark: Mark{Position: -1}}
 
-// Register reads and writes one entry at the centre.
+// Register reads and writes one entry upstream.
 type Register interface {
 	Read(ctx context.Context) (Entry, error)
-	// Write fails if the responsible server has changed since the last Read. Otherwise a server that was replaced,
-	// and has not noticed yet, could give the lease to a second gateway.
+	// Write must fail if the responsible server has changed since the last Read. Otherwise a server that has
+	// been replaced but has not noticed yet could grant the lease to a second gateway.
 	Write(ctx context.Context, e Entry) error
 }
 
-// Lease is the right to send. Its methods may be called from any goroutine.
+// Lease is the permission to send. Its methods are safe for concurrent use.
 type Lease struct {
 	register Register
-	// writing is a semaphore that keeps the order of writes. A mutex that is held for a round trip would stop the
-	// virtual time of tests.
+	// writing is a semaphore that serializes writes. Holding a mutex for a round trip would stall virtual
+	// time in tests.
 	writing chan struct{}
 
 	mu          sync.Mutex
 	entry       Entry
-	since       time.Time // when the last successful renewal began
+	since       time.Time // when the last successful renewal started
 	inFlight    int       // requests in flight
-	lateUntil   time.Time // until then, requests whose answers were lost may arrive
-	used        bool      // a sender sends under the lease
+	lateUntil   time.Time // until then, requests whose responses were lost may still arrive
+	used        bool      // a sender is using the lease
 	unusedSince time.Time // when the last sender was closed
-	onLost      func()    // notifies the sender; nil: no sender
-	ended       bool      // no request may be sent any more
+	onLost      func()    // notifies the sender; nil if there is none
+	ended       bool      // no more requests may be sent
 }
 
 // errLost is the result of a renewal that came too late.
-var errLost = errors.New("the lease has ended")
+var errLost = errors.New("the lease has expired")
 
 // Until returns the time until which requests may be sent.
 func (l *Lease) Until() time.Time {
@@ -84,32 +84,32 @@ func (l *Lease) until() time.Time {
 // IsValid reports whether a request may be sent now.
 func (l *Lease) IsValid() bool { return time.Now().Before(l.Until()) }
 
-// Sent is called before a request is sent.
+// Sent must be called before a request is sent.
 func (l *Lease) Sent() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.inFlight++
 }
 
-// Answered is called after the answer to a request. m is the new position of the flow.
+// Answered must be called when a request has succeeded. m is the new position of the flow.
 func (l *Lease) Answered(m Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.inFlight--
-	if m.CentreOffset < 0 { // the centre does not report the offset of a repeated batch
+	if m.CentreOffset < 0 { // the upstream does not report the offset of a duplicate batch
 		m.CentreOffset, m.Anchored = l.entry.CentreOffset, l.entry.Anchored
 	}
 	l.entry.Mark = m
 }
 
-// Refused is called when a request was not executed.
+// Refused must be called when a request was rejected without taking effect.
 func (l *Lease) Refused() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.inFlight--
 }
 
-// Unanswered is called when the answer to a request was lost.
+// Unanswered must be called when the response to a request was lost.
 func (l *Lease) Unanswered() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -117,7 +117,8 @@ func (l *Lease) Unanswered() {
 	l.lateUntil = time.Now().Add(ArriveTime)
 }
 
-// Save stores the position of the flow at the centre.
+// Save stores the flow's position upstream. It returns the error from the register's Write, or an error if
+// ctx is canceled or the lease has expired.
 func (l *Lease) Save(ctx context.Context, m Mark) error {
 	l.mu.Lock()
 	l.entry.Mark = m
@@ -125,7 +126,8 @@ func (l *Lease) Save(ctx context.Context, m Mark) error {
 	return l.renew(ctx)
 }
 
-// Watch sets a function that is called if the lease ends before Leave, perhaps from another goroutine.
+// Watch registers a function that is called, possibly from another goroutine, if the lease is lost before
+// Leave.
 func (l *Lease) Watch(lost func()) {
 	l.mu.Lock()
 	l.onLost = lost
@@ -136,15 +138,16 @@ func (l *Lease) Watch(lost func()) {
 	}
 }
 
-// Leave ends the use by a sender. After KeepTime the lease is released, unless another sender uses it.
+// Leave marks the lease as no longer used by its sender. It is released after KeepTime unless another sender
+// picks it up.
 func (l *Lease) Leave() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.used, l.unusedSince, l.onLost = false, time.Now(), nil
 }
 
-// renew writes the entry. It returns an error if the lease ends before the answer, since another gateway may have
-// taken it.
+// renew writes the entry. It returns an error if the lease expires before the response arrives, because
+// another gateway may have acquired it by then.
 func (l *Lease) renew(ctx context.Context) error {
 	l.writing <- struct{}{}
 	defer func() { <-l.writing }()
@@ -170,7 +173,7 @@ func (l *Lease) renew(ctx context.Context) error {
 	return nil
 }
 
-// keep renews the lease until it has ended, or is not used any more, or ctx ends.
+// keep renews the lease until it is lost or no longer used, or until ctx is canceled.
 func (l *Lease) keep(ctx context.Context) {
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
@@ -184,13 +187,13 @@ func (l *Lease) keep(ctx context.Context) {
 			return
 		}
 		if ctx.Err() != nil {
-			return // requests are in flight: the next gateway has to wait for TakeTime
+			return // requests are in flight, so the next gateway has to wait for TakeTime
 		}
 		l.mu.Lock()
 		due := time.Since(l.since) >= RenewInterval
 		l.mu.Unlock()
 		if due {
-			_ = l.renew(ctx) // after a failure the next tick tries again
+			_ = l.renew(ctx) // a failure is retried on the next tick
 		}
 		if !l.IsValid() {
 			l.lose()
@@ -199,8 +202,8 @@ func (l *Lease) keep(ctx context.Context) {
 	}
 }
 
-// end ends the lease if no sender has used it for KeepTime, and no request may still arrive. With now it does not wait
-// for KeepTime.
+// end ends the lease if no sender has used it for KeepTime and no request can still arrive, and reports
+// whether it did. If now is set, it does not wait for KeepTime.
 func (l *Lease) end(now bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -208,8 +211,8 @@ func (l *Lease) end(now bool) bool {
 	return l.ended
 }
 
-// release frees the entry. It tries only once: a second write could arrive late, and free the entry of the next
-// holder.
+// release frees the entry. It makes only one attempt, because a second write could arrive late and free the
+// next holder's entry.
 func (l *Lease) release(ctx context.Context) {
 	l.writing <- struct{}{}
 	defer func() { <-l.writing }()
@@ -222,7 +225,7 @@ func (l *Lease) release(ctx context.Context) {
 	_ = l.register.Write(ctx, e) // if it fails, the next gateway waits for TakeTime
 }
 
-// lose ends the lease, and notifies the sender that uses it.
+// lose ends the lease and notifies the sender that is using it.
 func (l *Lease) lose() {
 	l.mu.Lock()
 	l.ended = true

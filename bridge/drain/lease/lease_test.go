@@ -13,13 +13,13 @@ import (
 	"time"
 )
 
-// fakeCentre stores one entry, and checks under which lease each request arrives.
+// fakeCentre stores one entry and checks under which lease each request arrives.
 type fakeCentre struct {
 	rng *rand.Rand
 
 	mu         sync.Mutex
 	entry      Entry
-	leases     int // number of leases taken so far
+	leases     int // number of leases acquired so far
 	violations []string
 }
 
@@ -31,7 +31,7 @@ func (c *fakeCentre) upTo(d time.Duration) time.Duration {
 	return time.Duration(c.rng.Int64N(int64(d)))
 }
 
-// delay returns the delay of a request or an answer: mostly milliseconds, sometimes up to longest.
+// delay returns the delay for a request or response: usually milliseconds, occasionally up to longest.
 func (c *fakeCentre) delay(longest time.Duration) time.Duration {
 	switch {
 	case c.chance(40):
@@ -49,9 +49,9 @@ type connection struct {
 	crashed bool
 }
 
-var errTimeout = errors.New("no answer")
+var errTimeout = errors.New("no response")
 
-// exchange sends a request that calls do at the centre. The request or the answer may be lost.
+// exchange sends a request that runs do on the upstream. Either the request or the response may be lost.
 func (c *connection) exchange(ctx context.Context, longest time.Duration, do func()) error {
 	c.mu.Lock()
 	crashed := c.crashed
@@ -93,14 +93,14 @@ func (c *connection) Read(ctx context.Context) (e Entry, err error) {
 
 func (c *connection) Write(ctx context.Context, e Entry) error {
 	longest := 2 * time.Minute
-	if e.Holder == "" { // its connection is closed at once if there is no answer
+	if e.Holder == "" { // its connection is closed immediately if there is no response
 		longest = TakeTime / 2
 	}
 	return c.exchange(ctx, longest, func() { c.c.entry = e })
 }
 
-// gateway takes the lease, sends requests, and gives it up, again and again. From time to time the process crashes or
-// restarts.
+// gateway repeatedly acquires the lease, sends requests, and releases it. From time to time the process
+// crashes or restarts.
 func (c *fakeCentre) gateway(ctx context.Context, counts *counts) {
 	for ctx.Err() == nil {
 		process, crash := context.WithCancel(ctx)
@@ -134,13 +134,13 @@ func (c *fakeCentre) gateway(ctx context.Context, counts *counts) {
 	}
 }
 
-// counts has the numbers of leases and requests of a gateway.
+// counts holds the number of leases and requests of a gateway.
 type counts struct{ taken, sent int }
 
 // send sends some requests while the lease is valid.
 func (c *fakeCentre) send(l *Lease, number int, counts *counts) {
 	for range 1 + c.upTo(40) {
-		time.Sleep(c.delay(time.Minute)) // the process was stopped, or has no records
+		time.Sleep(c.delay(time.Minute)) // the process was suspended, or has no records
 		if !l.IsValid() {
 			return
 		}
@@ -185,8 +185,9 @@ func run(t *testing.T, seed uint64) (violations []string, all counts) {
 	return violations, all
 }
 
-// Several gateways want the lease, while processes stop, sleep and crash, and messages are lost or late. No request arrives
-// after another gateway has got the lease. CISTERN_LEASE_SEEDS is the number of random seeds.
+// Several gateways compete for the lease while processes stop, sleep and crash, and messages are lost or
+// delayed. No request may arrive after another gateway has acquired the lease. CISTERN_LEASE_SEEDS sets the
+// number of random seeds.
 func TestOneAtATime(t *testing.T) {
 	seeds, err := strconv.Atoi(os.Getenv("CISTERN_LEASE_SEEDS"))
 	if err != nil {

@@ -9,21 +9,25 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// checkInterval is the interval at which a gateway reads an entry that it waits for, and checks its own leases.
+// checkInterval is how often a gateway polls an entry that it is waiting for, and how often it checks its own
+// leases.
 const checkInterval = time.Second
 
-// Leases are the leases of one gateway. The zero value has none.
+// Leases is the set of leases that one gateway holds. The zero value is ready to use.
 type Leases struct {
 	mu   sync.Mutex
 	held map[string]*Lease // by flow
 }
 
-// Start runs a function in the background. The context that the function gets ends with the gateway's
-// uplink.
+// Start runs a function in the background, with a context that is canceled when the gateway's uplink stops.
 type Start func(run func(context.Context)) error
 
-// Take waits until this gateway has the lease of a flow, and has no earlier request in flight. It calls wait while
-// another gateway has the lease. found is the entry of the last holder, or nil if this gateway still had the lease.
+// Take blocks until this gateway holds the lease of a flow and has no earlier request in flight. It calls
+// wait repeatedly while another gateway holds the lease. found is the previous holder's entry, or nil if this
+// gateway still held the lease.
+//
+// Errors come from r, from start, or from ctx. It also fails if the new lease expires before its first
+// renewal completes.
 func (l *Leases) Take(ctx context.Context, flow string, r Register, start Start, wait func()) (lease *Lease, found *Entry, err error) {
 	for {
 		l.mu.Lock()
@@ -46,7 +50,7 @@ func (l *Leases) Take(ctx context.Context, flow string, r Register, start Start,
 	}
 }
 
-// add stores a lease, and starts to renew it.
+// add stores a lease and starts renewing it.
 func (l *Leases) add(flow string, lease *Lease, start Start) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -65,8 +69,8 @@ func (l *Leases) add(flow string, lease *Lease, start Start) error {
 	return err
 }
 
-// use marks the lease as used by a sender. It returns false if the lease is not valid, or an earlier request may still
-// arrive.
+// use marks the lease as used by a sender. It returns false if the lease is not valid or an earlier request
+// may still arrive.
 func (l *Lease) use() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -78,7 +82,7 @@ func (l *Lease) use() bool {
 // acquire waits until an entry has no holder, and makes this gateway the holder.
 func acquire(ctx context.Context, r Register, wait func()) (*Lease, *Entry, error) {
 	var seen Entry
-	var since time.Time // when seen was read first
+	var since time.Time // when seen was first read
 	for {
 		began := time.Now()
 		e, err := r.Read(ctx)
@@ -102,8 +106,8 @@ func acquire(ctx context.Context, r Register, wait func()) (*Lease, *Entry, erro
 	}
 }
 
-// claim writes this gateway's name to an entry without a holder. began is the start of the last Read. claim returns nil if
-// another gateway has written its name later.
+// claim writes this gateway's name to an entry that has no holder. began is when the last Read started. It
+// returns nil if another gateway wrote its name afterwards.
 func claim(ctx context.Context, r Register, e Entry, began time.Time) (*Lease, error) {
 	e.Holder, e.Count = rand.Text(), e.Count+1
 	wrote := time.Now()
@@ -111,7 +115,7 @@ func claim(ctx context.Context, r Register, e Entry, began time.Time) (*Lease, e
 		return nil, err
 	}
 	settleTime, lateUntil := SettleTime, time.Time{}
-	if time.Since(began) > WriteTime { // the write may have replaced the entry of a holder
+	if time.Since(began) > WriteTime { // the write may have overwritten a holder's entry
 		settleTime = HoldTime
 		lateUntil = time.Now().Add(HoldTime + ArriveTime)
 	}
@@ -122,7 +126,7 @@ func claim(ctx context.Context, r Register, e Entry, began time.Time) (*Lease, e
 		return nil, err
 	}
 	l := &Lease{register: r, writing: make(chan struct{}, 1), entry: e, since: time.Now(), lateUntil: lateUntil}
-	if latest := wrote.Add(TakeTime - HoldTime); l.since.After(latest) { // others may take the entry TakeTime after the write
+	if latest := wrote.Add(TakeTime - HoldTime); l.since.After(latest) { // others may take over the entry TakeTime after the write
 		l.since = latest
 	}
 	return l, l.renew(ctx)

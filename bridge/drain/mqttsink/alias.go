@@ -5,34 +5,35 @@ import "cistern/bridge/mqtt/packet"
 const (
 	// aliasBytes is the size of the Topic Alias property.
 	aliasBytes = 3
-	// maxAliases and maxAliasedTopic, in bytes, bound the memory of a connection's aliases.
+	// maxAliases and maxAliasedTopic (in bytes) bound the memory used by a connection's aliases.
 	maxAliases      = 1024
 	maxAliasedTopic = 512
-	// aliasIdle is the number of messages after which an unused alias may be given to another topic.
+	// aliasIdle is the number of messages after which an unused alias may be reassigned to another topic.
 	aliasIdle = 4 * maxAliases
 )
 
 // aliases assigns the topic aliases of one connection (MQTT 5, section 3.3.2.3.4). The zero value assigns none.
 //
-// Topics get aliases in the order of their first messages, and keep them for as long as they are used. Evicting the least
-// recently used one would be the worst choice for sensors that report in turn: each message would define an alias, and none
-// would use one.
+// Topics get aliases on a first-come, first-served basis, and keep them as long as they are in use. LRU
+// eviction would be the worst choice for sensors that report in rotation: every message would define an
+// alias, and none would ever use one.
 //
-// An alias replaces its topic only after the broker has acknowledged the message that defined it. A broker that rejects or
-// drops that message may not have seen the definition, and would deliver later messages to the alias's previous topic.
+// An alias replaces its topic only after the broker has acknowledged the message that defined it. A broker
+// that rejects or drops that message may not have seen the definition, and would deliver later messages to
+// the alias's previous topic.
 type aliases struct {
 	max     int // the broker's Topic Alias Maximum, at most maxAliases
 	all     []*alias
 	byTopic map[string]*alias
-	sent    int64 // number of calls of apply
-	hand    int   // index of the alias that is checked for idleness next
+	sent    int64 // number of calls to apply
+	hand    int   // index of the next alias to check for idleness
 }
 
 type alias struct {
-	number uint32 // from 1
+	number uint32 // starts at 1
 	topic  string
 	state  aliasState
-	used   int64 // aliases.sent at the topic's last message
+	used   int64 // value of aliases.sent at the topic's last message
 }
 
 type aliasState uint8
@@ -43,8 +44,9 @@ const (
 	aliasDefined
 )
 
-// apply replaces the topic of p by its alias, or adds the definition of one if p then has at most maxSize bytes. It returns
-// the alias that p defines, or nil. The caller passes the broker's response to its settle method.
+// apply replaces the topic of p with its alias, or adds an alias definition to p if the packet still fits in
+// maxSize bytes. It returns the alias that p defines, or nil. The caller must pass the broker's response to
+// that alias's settle method.
 func (a *aliases) apply(p *packet.Publish, maxSize int64) *alias {
 	a.sent++
 	if len(p.Topic) <= aliasBytes || len(p.Topic) > maxAliasedTopic {
@@ -73,7 +75,7 @@ func (a *aliases) apply(p *packet.Publish, maxSize int64) *alias {
 	return al
 }
 
-// assign gives a topic a free or idle alias. It returns nil if it finds none.
+// assign assigns a free or idle alias to a topic. It returns nil if it finds none.
 func (a *aliases) assign(topic []byte) *alias {
 	if a.max == 0 {
 		return nil
@@ -97,7 +99,7 @@ func (a *aliases) assign(topic []byte) *alias {
 	return al
 }
 
-// settle notes whether the broker has accepted the message that defines the alias.
+// settle records whether the broker accepted the message that defines the alias.
 func (al *alias) settle(accepted bool) {
 	al.state = aliasUndefined
 	if accepted {

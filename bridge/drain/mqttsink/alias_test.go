@@ -14,7 +14,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// Each alias saves its topic's bytes, also if more topics take turns than there are aliases.
+// Each alias saves the bytes of its topic, even if there are more topics in rotation than aliases.
 func TestAliasesSaveBytes(t *testing.T) {
 	const records, topicBytes = 2000, len("plant/hall-0/sensor-00")
 	bytesSent := func(topics int64, aliases uint32) (n int64) {
@@ -59,20 +59,20 @@ func TestAliasLifecycle(t *testing.T) {
 	expect("the definition was rejected", "first", 100, `topic "first", alias 1`).settle(true)
 	expect("the definition was accepted", "first", 100, `topic "", alias 1`)
 	for range aliasIdle - 1 {
-		expect("the alias was used lately", "second", 100, `topic "second", alias 0`)
+		expect("the alias was used recently", "second", 100, `topic "second", alias 0`)
 	}
 	defined = expect("the alias is idle", "second", 100, `topic "second", alias 1`)
-	expect("the broker may still have the old meaning", "second", 100, `topic "second", alias 0`)
-	expect("the alias was taken away", "first", 100, `topic "first", alias 0`)
+	expect("the broker may still have the old definition", "second", 100, `topic "second", alias 0`)
+	expect("the alias was reassigned", "first", 100, `topic "first", alias 0`)
 	defined.settle(true)
 	expect("the new definition was accepted", "second", 100, `topic "", alias 1`)
 }
 
-// Mosquitto resolves the aliases, also after a new connection. With QoS 2 it enforces its Receive Maximum.
+// Mosquitto resolves the aliases, including after a reconnect. With QoS 2 it enforces its Receive Maximum.
 func TestMosquittoAliasesAndReceiveMaximum(t *testing.T) {
 	for _, qos := range []byte{1, 2} {
 		t.Run(fmt.Sprint("QoS ", qos), func(t *testing.T) {
-			m := startMosquitto(t, "") // by default 10 aliases, and 20 messages in flight
+			m := startMosquitto(t, "") // the defaults are 10 aliases and 20 messages in flight
 			subscriber := subscribe(t, m)
 			l := sinktest.NewLog("a", 0)
 			l.Key = func(o int64) []byte { return fmt.Appendf(nil, "a-long-topic/%02d", o%15) }
@@ -87,7 +87,7 @@ func TestMosquittoAliasesAndReceiveMaximum(t *testing.T) {
 				}}
 			})
 			g := start(t, cfg, l)
-			g.AwaitDrained(nil, l.Fill(t, 1, 1501)) // so the next connection begins with another topic
+			g.AwaitDrained(nil, l.Fill(t, 1, 1501)) // so that the next connection starts with a different topic
 			network.Cut()
 			g.Until("the gateway has a new connection", func(s drain.Status) bool { return s.Uplink.Ups == 2 })
 			g.AwaitDrained(nil, l.Fill(t, 1, 1499))

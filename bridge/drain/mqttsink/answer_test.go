@@ -15,11 +15,11 @@ import (
 	"cistern/segstore/batch"
 )
 
-// refusedOffset is the offset of the record that the broker refuses. It takes all others.
+// refusedOffset is the offset of the record that the broker rejects. It accepts all others.
 const refusedOffset = 5
 
-// newRefusingBroker returns a broker that answers the record at refusedOffset with the result of answer, and takes all
-// others. times counts how often this record has arrived.
+// newRefusingBroker returns a broker that uses the given function to respond to the record at refusedOffset,
+// and accepts all others. times is how many times that record has arrived.
 func newRefusingBroker(t *testing.T, answer func(times int, p *packet.Publish) reply) *broker {
 	b := newBroker(t)
 	times := 0
@@ -40,7 +40,7 @@ type outcome struct {
 	errors      string // all errors that the status has shown
 }
 
-// drainTenRecords drains ten records. It checks that all that were not quarantined have arrived in order.
+// drainTenRecords drains ten records and checks that all those that were not dead-lettered arrived in order.
 func drainTenRecords(t *testing.T, b *broker) (o outcome) {
 	t.Helper()
 	log := sinktest.NewLog("s", 0).Fill(t, 10, 1)
@@ -49,7 +49,7 @@ func drainTenRecords(t *testing.T, b *broker) (o outcome) {
 	seen := map[string]bool{}
 	g := sinktest.Start(t, s, sinktest.Setup{}, log)
 	g.Until("all records are drained", func(st drain.Status) bool {
-		g.Drainer.RetryNow() // ends the back-off of drain
+		g.Drainer.RetryNow() // skips the drain's backoff
 		for _, text := range []string{st.Uplink.LastError, st.Partitions[0].Reason} {
 			if text != "" && !seen[text] {
 				seen[text] = true
@@ -80,15 +80,15 @@ func withoutRepeats(values []string) (all []string) {
 	return all
 }
 
-// codes has the meaning of the reason codes for failures. The meaning of all other codes is unclear.
+// codes lists the expected meaning of the failure reason codes. All other codes are ambiguous.
 var codes = map[packet.Reason]meaning{
 	0x87: permanent, 0x90: permanent, 0x95: permanent, 0x99: permanent,
 	0x88: temporary, 0x89: temporary, 0x8A: temporary, 0x8B: temporary, 0x8D: temporary, 0x8E: temporary, 0x91: temporary, 0x92: temporary, 0x93: temporary, 0x96: temporary, 0x97: temporary,
 	0x98: temporary, 0x9B: temporary, 0x9C: temporary, 0x9D: temporary, 0x9F: temporary, 0xA0: temporary,
 }
 
-// The broker refuses a record with each reason code, in PUBACK and in DISCONNECT. The record is sent again or quarantined,
-// depending on the meaning of the code.
+// The broker rejects a record with each reason code, both in PUBACK and in DISCONNECT. Depending on the
+// meaning of the code, the record is resent or dead-lettered.
 func TestReasonCodes(t *testing.T) {
 	for code := packet.UnspecifiedError; code <= packet.WildcardsNotSupported; code++ {
 		for name, answer := range map[string]func(p *packet.Publish) reply{
@@ -101,7 +101,7 @@ func TestReasonCodes(t *testing.T) {
 				always := newRefusingBroker(t, func(_ int, p *packet.Publish) reply { return answer(p) })
 				if codes[code] != temporary {
 					if o := drainTenRecords(t, always); !slices.Equal(o.quarantined, []string{"s/0@5-5 " + name}) {
-						t.Errorf("refused each time: got %+v, want the record in the quarantine", o)
+						t.Errorf("rejected each time: got %+v, want the record in the dead-letter queue", o)
 					}
 				}
 				times := map[meaning]int{unclear: PoisonFailures - 2, temporary: 2 * PoisonFailures}[codes[code]]
@@ -115,14 +115,14 @@ func TestReasonCodes(t *testing.T) {
 					return puback(p, packet.Success)
 				})
 				if o := drainTenRecords(t, sometimes); len(o.quarantined) > 0 || !strings.Contains(o.errors, code.String()) {
-					t.Errorf("refused %d times: got %+v, want no record in the quarantine, and an error with %q", times, o, code)
+					t.Errorf("rejected %d times: got %+v, want no dead letters, and an error with %q", times, o, code)
 				}
 			})
 		}
 	}
 }
 
-// With QoS 2 the broker confirms a record with PUBCOMP, and refuses it with PUBREC.
+// With QoS 2 the broker acknowledges a record with PUBCOMP and rejects it with PUBREC.
 func TestQoS2(t *testing.T) {
 	b := newBroker(t)
 	b.qos = 2
@@ -134,11 +134,11 @@ func TestQoS2(t *testing.T) {
 		return pubrec(p, packet.Success)
 	}
 	if o := drainTenRecords(t, b); !slices.Equal(o.quarantined, []string{"s/0@5-5 NOT_AUTHORIZED"}) {
-		t.Errorf("got %+v, want the refused record in the quarantine", o)
+		t.Errorf("got %+v, want the rejected record in the dead-letter queue", o)
 	}
 }
 
-// Records for a topic without subscribers are drained. The status shows their number for unsubscribedTime.
+// Records for a topic without subscribers are drained. The status shows their count for unsubscribedTime.
 func TestNoSubscriber(t *testing.T) {
 	b := newBroker(t)
 	b.reply = func(p *packet.Publish) reply { return puback(p, packet.NoMatchingSubscribers) }
@@ -161,8 +161,8 @@ func TestNoSubscriber(t *testing.T) {
 	})
 }
 
-// The broker refuses a record by closing the connection, in both versions of MQTT. The gateway finds and quarantines the
-// record.
+// In both MQTT versions, the broker rejects a record by closing the connection. The gateway finds the record
+// and dead-letters it.
 func TestConnectionClosed(t *testing.T) {
 	for _, version := range []packet.Version{packet.V5, packet.V311} {
 		t.Run(version.String(), func(t *testing.T) {
@@ -174,13 +174,14 @@ func TestConnectionClosed(t *testing.T) {
 				return connack(p.Version, packet.Success, nil)
 			}
 			if o := drainTenRecords(t, b); !slices.Equal(o.quarantined, []string{"s/0@5-5 CONNECTION_CLOSED"}) || !strings.Contains(o.errors, "the broker ended the connection") {
-				t.Errorf("got %+v, want the refused record in the quarantine", o)
+				t.Errorf("got %+v, want the rejected record in the dead-letter queue", o)
 			}
 		})
 	}
 }
 
-// The broker refuses connections with each reason code of CONNACK. The gateway tries again, and the status shows the reason.
+// The broker rejects connections with each CONNACK reason code. The gateway retries, and the status shows the
+// reason.
 func TestConnectionRefused(t *testing.T) {
 	for code := packet.UnspecifiedError; code <= packet.WildcardsNotSupported; code++ {
 		if code == packet.UnsupportedProtocolVersion {
@@ -196,27 +197,27 @@ func TestConnectionRefused(t *testing.T) {
 				return connack(p.Version, packet.Success, nil)
 			}
 			if o := drainTenRecords(t, b); len(o.quarantined) > 0 || !strings.Contains(o.errors, "refuses the connection: "+code.String()) || b.version != packet.V5 {
-				t.Errorf("got %+v in MQTT %s, want no record in the quarantine, the reason %q, and MQTT 5", o, b.version, code)
+				t.Errorf("got %+v in MQTT %s, want no dead letters, the reason %q, and MQTT 5", o, b.version, code)
 			}
 		})
 	}
 }
 
-// A broker that refuses MQTT 5, in any way, gets MQTT 3.1.1. A broker that closes a connection for another reason gets
-// MQTT 5 again, since with MQTT 3.1.1 it would confirm records that it denies.
+// A broker that rejects MQTT 5 in any way gets MQTT 3.1.1. A broker that closes a connection for another
+// reason is offered MQTT 5 again, because with MQTT 3.1.1 it would acknowledge records that it denies.
 func TestProtocolVersion(t *testing.T) {
 	old := func(code byte) reply {
 		return reply{packet: []byte{byte(packet.TypeConnack) << 4, 2, 0, code}, end: code > 0}
 	}
 	for name, c := range map[string]struct {
-		connack func(n int, v packet.Version) reply // to MQTT 5
+		connack func(n int, v packet.Version) reply // response to an MQTT 5 CONNECT
 		want    packet.Version
 	}{
 		"return code 1":        {func(int, packet.Version) reply { return old(1) }, packet.V311},
 		"any version accepted": {func(int, packet.Version) reply { return old(0) }, packet.V311},
 		"reason 0x84":          {func(int, packet.Version) reply { return connack(packet.V5, packet.UnsupportedProtocolVersion, nil) }, packet.V311},
 		"connection closed":    {func(int, packet.Version) reply { return reply{end: true} }, packet.V311},
-		"connection closed during the start": {func(n int, v packet.Version) reply {
+		"connection closed during startup": {func(n int, v packet.Version) reply {
 			if n == 1 {
 				return reply{end: true}
 			}
@@ -243,7 +244,7 @@ func TestProtocolVersion(t *testing.T) {
 	}
 }
 
-// negotiate applies each property of CONNACK that matters for a publisher.
+// negotiate applies every CONNACK property that matters to a publisher.
 func TestConnackProperties(t *testing.T) {
 	for _, c := range []struct {
 		id     packet.Property
@@ -272,8 +273,8 @@ func TestConnackProperties(t *testing.T) {
 	}
 }
 
-// A broker that allows only QoS 0 gets no records. After a new connection it allows QoS 1, three unacknowledged messages
-// and packets of 300 bytes. The gateway keeps these limits, and quarantines the larger record.
+// A broker that only allows QoS 0 gets no records. After a reconnect it allows QoS 1, three unacknowledged
+// messages and 300-byte packets. The gateway respects these limits and dead-letters the oversized record.
 func TestBrokerLimits(t *testing.T) {
 	limits := map[packet.Property]uint32{packet.ReceiveMaximum: 3, packet.MaximumPacketSize: 300}
 	b := newBroker(t)
@@ -295,11 +296,12 @@ func TestBrokerLimits(t *testing.T) {
 	b.ackAll()
 	g.AwaitDrained(nil, log)
 	if q := g.Quarantine.Names(); b.max > 3 || !slices.Equal(q, []string{"s/0@5-5 PACKET_TOO_LARGE"}) {
-		t.Errorf("%d messages were unanswered, want at most 3; quarantined: %v, want record 5", b.max, q)
+		t.Errorf("%d messages were in flight, want at most 3; dead-lettered: %v, want record 5", b.max, q)
 	}
 }
 
-// The broker denies one topic, while many records are in flight. All records for other topics arrive once and in order.
+// The broker denies one topic while many records are in flight. All records for other topics arrive exactly
+// once and in order.
 func TestDeniedTopic(t *testing.T) {
 	log := sinktest.NewLog("s", 0)
 	log.Key = func(o int64) []byte { return fmt.Appendf(nil, "%s/%d", []string{"plant", "plant", "office"}[o%3], o) }
@@ -320,9 +322,9 @@ func TestDeniedTopic(t *testing.T) {
 	}
 	slices.Sort(quarantined)
 	if got, want := b.values(), log.Values(denied...); !slices.Equal(got, want) {
-		t.Errorf("the broker has %d records, want %d, once and in order", len(got), len(want))
+		t.Errorf("the broker has %d records, want %d, exactly once and in order", len(got), len(want))
 	}
 	if q := g.Quarantine.Names(); !slices.Equal(q, quarantined) {
-		t.Errorf("quarantined: got %v, want %v", q, quarantined)
+		t.Errorf("dead-lettered: got %v, want %v", q, quarantined)
 	}
 }

@@ -2,8 +2,8 @@ package mqttsink
 
 import "cistern/bridge/drain"
 
-// awaited returns drain.Uplink.Awaited. The broker acknowledges messages one by one, so the next response waits for one
-// message at most.
+// awaited returns the value for drain.Uplink.Awaited. The broker acknowledges messages one by one, so the
+// next response waits for at most one message to be transferred.
 func (s *Sink) awaited() (a drain.Awaited) {
 	c, isUp := s.uplink.Current()
 	if !isUp {

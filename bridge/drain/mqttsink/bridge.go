@@ -15,20 +15,20 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Role is a gateway's part in a bridge. A bridge has one client id, so only one gateway of a site may use that at a time.
-// The zero value connects with Config.ClientID, and only publishes.
+// Role is the part that a gateway plays in a bridge. A bridge has a single client ID, which only one gateway
+// of a site may use at a time. The zero value connects with Config.ClientID and only publishes.
 type Role struct {
 	Standby    bool              // don't connect
-	ClientID   string            // replaces Config.ClientID, unless it is empty
-	Subscriber client.Subscriber // reads on the same connection; nil: none. It must be comparable
-	Marks      bool              // messages get the mark of Config.Origin, since another connection may read them back
+	ClientID   string            // overrides Config.ClientID if not empty
+	Subscriber client.Subscriber // reads on the same connection; may be nil; must be comparable
+	Marks      bool              // mark messages with Config.Origin, because another connection may read them back
 }
 
-// roleInterval is the interval between calls of Config.Role.
+// roleInterval is how often Config.Role is polled.
 const roleInterval = 250 * time.Millisecond
 
-// errRoleChanged ends a connection cleanly.
-var errRoleChanged = fmt.Errorf("this gateway has another role in the bridge now: %w", context.Canceled)
+// errRoleChanged closes a connection cleanly.
+var errRoleChanged = fmt.Errorf("this gateway's role in the bridge has changed: %w", context.Canceled)
 
 func (c *Config) isBridge() bool { return c.Topics != nil }
 
@@ -39,7 +39,8 @@ func (s *Sink) role() Role {
 	return s.cfg.Role()
 }
 
-// whileRole returns a context that ends with errRoleChanged when the gateway no longer has a role.
+// whileRole returns a context that is canceled with errRoleChanged when the gateway no longer has the given
+// role.
 func (s *Sink) whileRole(ctx context.Context, role Role) (context.Context, context.CancelCauseFunc) {
 	ctx, end := context.WithCancelCause(ctx)
 	if s.cfg.Role != nil {
@@ -52,26 +53,30 @@ func (s *Sink) whileRole(ctx context.Context, role Role) (context.Context, conte
 	return ctx, end
 }
 
-// errNotBridged is the failure of a record that has no topic at the broker. The drain moves it to the dead-letter queue.
+// errNotBridged is the error for a record that maps to no topic on the broker. The drain moves the record to
+// the dead-letter queue.
 var errNotBridged = &refusal{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.TopicNameInvalid},
-	local: "no outbound rule of topics in [uplink.mqtt] gives it a valid topic at the broker, so it was not sent"}
+	local: "no outbound rule of topics in [uplink.mqtt] maps it to a valid topic on the broker, so it was not sent"}
 
-// remoteTopic returns the topic at the broker for a topic on site, and the highest QoS. ok is false if the topic is not bridged.
+// remoteTopic maps a local topic to its topic on the broker and its maximum QoS. ok is false if the topic is
+// not bridged.
 func (s *Sink) remoteTopic(local string) (topic string, qos byte, ok bool) {
 	topic, rule := s.toRemote.Map(local)
 	if rule == nil {
 		return topic, 0, false
 	}
 	topic = s.replaceSpaces(topic)
-	// A rule may name a $ topic, such as $aws/things/, but a device may not choose one, or pose as a gateway.
+	// A rule may name a $ topic, such as $aws/things/, but a device must not be able to choose one or to
+	// impersonate a gateway.
 	isReserved := strings.HasPrefix(topic, "$") && !strings.HasPrefix(rule.RemoteFilter(), "$")
 	isReport := strings.HasPrefix(topic, s.cfg.Prefix+metadata.StatusStream+"/")
 	isValid := record.IsTopic(local) && isTopicName(topic)
 	return topic, byte(rule.QoS), isValid && !isReserved && !isReport
 }
 
-// bridgedMessage returns a message as a bridge publishes it: with the properties that the device gave it, and none of Cistern's. The QoS
-// is at least 1, since a record counts as drained only when the broker has acknowledged it.
+// bridgedMessage returns a message the way a bridge publishes it, with the device's properties and none of
+// Cistern's. The QoS is at least 1, because a record only counts as drained once the broker has acknowledged
+// it.
 func (c *conn) bridgedMessage(m *record.Message, topic string, qos byte, now time.Time) *packet.Publish {
 	p := m.Publish(now)
 	p.Topic, p.QoS = []byte(topic), max(1, min(qos, m.QoS, c.qos))
@@ -81,7 +86,8 @@ func (c *conn) bridgedMessage(m *record.Message, topic string, qos byte, now tim
 	return &p
 }
 
-// bridged returns the PUBLISH packet of a record in a bridge, and sets f.topic. It returns nil and no error if the message has expired.
+// bridged returns the PUBLISH packet for a record in a bridge, and sets f.topic. It returns nil, nil if the
+// message has expired.
 func (p *publisher) bridged(r *queuedRecord, f *flight, now time.Time) (*packet.Publish, error) {
 	local := record.TopicOf(&r.Record)
 	topic, qos, ok := p.conn.sink.remoteTopic(local)
@@ -93,26 +99,28 @@ func (p *publisher) bridged(r *queuedRecord, f *flight, now time.Time) (*packet.
 		p.conn.sink.expired.Add(1)
 		return nil, nil
 	}
-	if m.Expired(now) { // an operator has asked for it
+	if m.Expired(now) { // an operator explicitly requested this copy
 		m.Expires = time.Time{}
 		m.Properties.Remove(packet.MessageExpiryInterval)
 	}
 	for _, h := range r.Headers {
-		if h.Key == record.HeaderReplayed || h.Key == record.HeaderImported { // or a gateway there would execute old commands
+		if h.Key == record.HeaderReplayed || h.Key == record.HeaderImported { // otherwise a gateway on the other side would execute old commands
 			m.Properties.AddUser(h.Key, string(h.Value))
 		}
 	}
 	return p.conn.bridgedMessage(m, topic, qos, now), nil
 }
 
-// restoreRetained publishes Config.Restorable on a new connection, before any record. Like Mosquitto, a bridge so restores the
-// retained messages of a broker that has lost them. It returns when all are answered, or the connection has ended.
+// restoreRetained publishes Config.Restorable on a new connection, ahead of any record. This is how a bridge,
+// like Mosquitto's, restores the retained messages on a broker that has lost them. It returns once every
+// message has a response or the connection has closed.
 func (c *conn) restoreRetained() {
 	s := c.sink
 	if s.cfg.Restorable == nil || !c.mayRetain(time.Now()) {
 		return
 	}
-	// One of these messages may be why the last connection has ended. It must not keep the records from being sent.
+	// One of these messages may have caused the previous connection to close, and it must not block the
+	// records.
 	if s.isRestoring = !s.isRestoring; !s.isRestoring {
 		return
 	}
@@ -148,6 +156,6 @@ func (c *conn) restoreRetained() {
 	answers.Wait()
 	s.isRestoring = c.ctx.Err() != nil
 	if rejected != nil {
-		s.cfg.Logger.Warn("the broker has rejected retained messages that the bridge sent again after connecting", "last", rejected)
+		s.cfg.Logger.Warn("the broker rejected retained messages that the bridge resent after connecting", "last", rejected)
 	}
 }

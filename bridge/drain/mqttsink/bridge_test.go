@@ -15,7 +15,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// logOf returns a log with a record for each "KEY VALUE [HEADER=VALUE...]". All were stored an hour ago.
+// logOf returns a log with one record for each "KEY VALUE [HEADER=VALUE...]", all stored an hour ago.
 func logOf(t *testing.T, stream string, records ...string) *sinktest.Log {
 	log := sinktest.NewLog(stream, 0)
 	log.AppendRecords(t, len(records), func(r *batch.Record) {
@@ -29,7 +29,8 @@ func logOf(t *testing.T, stream string, records ...string) *sinktest.Log {
 	return log
 }
 
-// newRecordingBroker returns a broker that accepts every message, and the messages so far as "TOPIC VALUE QOS RETAIN".
+// newRecordingBroker returns a broker that accepts every message, and a list in which it records them as
+// "TOPIC VALUE QOS RETAIN".
 func newRecordingBroker(t *testing.T) (*broker, *[]string) {
 	b, all := newBroker(t), new([]string)
 	b.reply = func(p *packet.Publish) reply {
@@ -67,7 +68,7 @@ func TestBridgeSendsOnlyItsTopics(t *testing.T) {
 		t.Errorf("user properties: got %s, want %s", properties, want)
 	}
 	if quarantined := g.Quarantine.Names(); len(quarantined) != 5 || s.Uplink().Expired != 1 {
-		t.Errorf("got %q in the quarantine and %d expired, want the last five records and 1", quarantined, s.Uplink().Expired)
+		t.Errorf("got %q in the dead-letter queue and %d expired, want the last five records and 1", quarantined, s.Uplink().Expired)
 	}
 }
 
@@ -95,7 +96,8 @@ func TestRetainFlag(t *testing.T) {
 	}
 }
 
-// A topic that the broker denies with and without the flag goes to the quarantine, and other topics keep the flag.
+// Records on a topic that the broker denies both with and without the flag are dead-lettered, and other
+// topics keep the flag.
 func TestDeniedTopicKeepsRetainFlagOn(t *testing.T) {
 	b, retained := newBroker(t), 0
 	b.reply = func(p *packet.Publish) reply {
@@ -113,11 +115,11 @@ func TestDeniedTopicKeepsRetainFlagOn(t *testing.T) {
 	g := start(t, cfg, log)
 	uplink := drainQuickly(g, log).Uplink
 	if got := g.Quarantine.Names(); len(got) != 2 || retained == 0 || len(uplink.Fallbacks) > 0 {
-		t.Errorf("got %q in the quarantine, %d retained messages and the fallbacks %v; want two, one and none", got, retained, uplink.Fallbacks)
+		t.Errorf("got %q in the dead-letter queue, %d retained messages and the fallbacks %v; want two, one and none", got, retained, uplink.Fallbacks)
 	}
 }
 
-// However a broker rejects retained messages, all records arrive without the flag.
+// No matter how a broker rejects retained messages, all records arrive, without the flag.
 func TestBrokerWithoutRetainedMessages(t *testing.T) {
 	for name, rejection := range map[string]func(p *packet.Publish) reply{
 		"announced":  nil,

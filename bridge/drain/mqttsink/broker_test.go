@@ -12,27 +12,27 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// broker is a fake MQTT broker. With reply set, it answers each PUBLISH with the result. Without reply, it acknowledges
-// messages when the test calls ackOldest or ackAll.
+// broker is a fake MQTT broker. If reply is set, it determines the response to each PUBLISH. Otherwise
+// messages are acknowledged when the test calls ackOldest or ackAll.
 type broker struct {
 	t        testing.TB
 	listener net.Listener
-	// connack answers the n-th CONNECT, from 1.
+	// connack responds to the n-th CONNECT, counting from 1.
 	connack func(n int, p *packet.Connect) reply
-	// reply answers a PUBLISH. It is called by one goroutine at a time.
+	// reply responds to a PUBLISH. It is called by one goroutine at a time.
 	reply func(p *packet.Publish) reply
-	qos   byte // configured QoS of the gateway; 0: QoS 1
+	qos   byte // the gateway's configured QoS; defaults to 1
 
 	mu        sync.Mutex
 	conn      net.Conn
 	version   packet.Version
 	conns     int
-	ids       []uint16 // of unacknowledged messages, in order
+	ids       []uint16 // packet IDs of the unacknowledged messages, in order
 	max       int      // highest number of unacknowledged messages so far
 	published int
-	acksAll   bool // acknowledge each message at once
+	acksAll   bool // acknowledge each message immediately
 	accepted  []message
-	aliasMax  uint32            // as announced to the connection
+	aliasMax  uint32            // as announced on the connection
 	aliases   map[uint32]string // topics by alias
 }
 
@@ -43,20 +43,20 @@ type message struct {
 	user         map[string]string
 }
 
-// reply is the broker's answer to a packet.
+// reply is the broker's response to a packet.
 type reply struct {
 	packet []byte
 	end    bool // close the connection after the packet
 
-	aliasMax uint32 // of a CONNACK
+	aliasMax uint32 // for a CONNACK
 }
 
-// puback acknowledges a message, or refuses it.
+// puback acknowledges or rejects a message.
 func puback(p *packet.Publish, r packet.Reason) reply {
 	return reply{packet: packet.AppendAck(nil, packet.V5, packet.TypePuback, p.PacketID, r)}
 }
 
-// pubrec is puback for QoS 2.
+// pubrec is the QoS 2 equivalent of puback.
 func pubrec(p *packet.Publish, r packet.Reason) reply {
 	return reply{packet: packet.AppendAck(nil, packet.V5, packet.TypePubrec, p.PacketID, r)}
 }
@@ -217,7 +217,7 @@ func (b *broker) ackOldest(n int) {
 	b.ids = b.ids[n:]
 }
 
-// ackAll acknowledges all messages, from now on at once.
+// ackAll acknowledges all pending messages, and all future ones immediately.
 func (b *broker) ackAll() {
 	b.mu.Lock()
 	b.acksAll = true
@@ -226,7 +226,7 @@ func (b *broker) ackAll() {
 	b.ackOldest(open)
 }
 
-// messageCounts returns the numbers of unacknowledged and of all messages.
+// messageCounts returns the number of unacknowledged messages and the total.
 func (b *broker) messageCounts() (open, published int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

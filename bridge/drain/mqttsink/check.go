@@ -16,21 +16,23 @@ import (
 )
 
 const (
-	// checkClient ends the client id of a check. With the sink's own id, it would disconnect a running gateway.
+	// checkClient is appended to the client ID for a check. Using the sink's own ID would disconnect a
+	// running gateway.
 	checkClient = "-check"
-	// slowRate is the limit in records per second below which a check warns about the broker's Receive Maximum.
+	// slowRate is the throughput, in records per second, below which a check warns about the broker's Receive
+	// Maximum.
 	slowRate = 1000
 )
 
-// Needs is what a gateway uses at the broker, apart from publishing.
+// Needs describes how a gateway uses the broker, beyond publishing.
 type Needs struct {
 	ViaProxy   bool // Config.Dial uses a proxy
-	LiveFirst  bool // the drain has drain.OrderLiveFirst
-	IsRandomID bool // Config.ClientID only stands in for the gateway's default one, so the broker can't be told to allow it
+	LiveFirst  bool // the drain uses drain.OrderLiveFirst
+	IsRandomID bool // Config.ClientID is only a stand-in for the gateway's default ID, so it can't be allowlisted on the broker
 }
 
-// Check connects to the broker with a clean session and a client id of its own, and does not need Run. It publishes nothing. It
-// returns soon after ctx ends, with what it has found until then.
+// Check connects to the broker with a clean session and a separate client ID, so Run does not have to be
+// running. It publishes nothing. If ctx is canceled, it returns promptly with the findings so far.
 func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	trace := &preflight.Trace{Section: "uplink.mqtt", ViaProxy: needs.ViaProxy}
 	own := s.withClientID(s.cfg.ClientID + checkClient)
@@ -71,12 +73,12 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	if needs.LiveFirst {
 		r.Guarantee += " " + preflight.LiveFirst
 	}
-	_, _ = c.net.Write((&packet.Disconnect{}).AppendTo(nil, c.version)) // only keeps the broker's log clean
+	_, _ = c.net.Write((&packet.Disconnect{}).AppendTo(nil, c.version)) // only to keep the broker's log clean
 	return r
 }
 
-// explainConnect returns the step of a connection that err belongs to, and a fix or "". hasTLS is whether it has passed the TLS
-// handshake.
+// explainConnect returns the connection setup step at which err occurred, and a fix if one is known. hasTLS
+// is true if the TLS handshake succeeded.
 func (s *Sink) explainConnect(err error, needs Needs, hasTLS bool) (step, fix string) {
 	ids := fmt.Sprintf("If the broker allows only certain client ids, add %q: the check has its own, so that it does not disconnect the gateway", s.cfg.ClientID)
 	if needs.IsRandomID {
@@ -96,7 +98,8 @@ func (s *Sink) explainConnect(err error, needs Needs, hasTLS bool) (step, fix st
 	return preflight.Connection, ""
 }
 
-// exchange sends a packet on a connection that has no reader yet, and returns the body of the next one of the wanted type.
+// exchange sends a packet on a connection whose reader has not started, and returns the body of the next
+// packet of the wanted type.
 func (c *conn) exchange(request []byte, want packet.Type) ([]byte, error) {
 	c.net.SetReadDeadline(time.Now().Add(c.sink.timing.connect))
 	if _, err := c.net.Write(request); err != nil {
@@ -113,7 +116,7 @@ func (c *conn) exchange(request []byte, want packet.Type) ([]byte, error) {
 	}
 }
 
-// checkLimits checks the limits that the broker has announced in CONNACK.
+// checkLimits checks the limits that the broker announced in CONNACK.
 func (c *conn) checkLimits(roundTrip time.Duration) []preflight.Finding {
 	if c.version == packet.V311 {
 		return []preflight.Finding{{Result: preflight.Warning, Subject: "protocol", Text: whyV311 + " or announce its limits", Fix: "use a broker with MQTT 5"}}
@@ -130,7 +133,7 @@ func (c *conn) checkLimits(roundTrip time.Duration) []preflight.Finding {
 	findings := []preflight.Finding{protocol, window}
 	if c.sizeMax < metadata.BatchBytesMax {
 		findings = append(findings, preflight.Finding{Result: preflight.Warning, Subject: "limits", Fix: answers[packet.PacketTooLarge].cure,
-			Text: fmt.Sprintf("packets of up to %s bytes; a larger record goes to the dead-letter queue (quarantine)", human.Count(c.sizeMax))})
+			Text: fmt.Sprintf("packets of up to %s bytes; a larger record goes to the dead-letter queue", human.Count(c.sizeMax))})
 	}
 	return findings
 }

@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// expectCheck runs a check, and compares its lines with patterns.
+// expectCheck runs a check and matches its output against patterns.
 func expectCheck(t *testing.T, cfg Config, needs Needs, want ...string) preflight.Result {
 	t.Helper()
 	sink, err := New(cfg)
@@ -41,7 +41,7 @@ func TestCheck(t *testing.T) {
 	for name, test := range map[string]struct {
 		reason packet.Reason
 		limits map[packet.Property]uint32
-		isOld  bool // the broker has only MQTT 3.1.1
+		isOld  bool // the broker only supports MQTT 3.1.1
 		fails  bool
 		want   []string
 	}{
@@ -58,7 +58,7 @@ func TestCheck(t *testing.T) {
 			b.mu.Lock()
 			b.connack = func(_ int, p *packet.Connect) reply {
 				if id := string(p.ClientID); id == cfg.ClientID || id == cfg.ClientID+postsClient {
-					t.Errorf("the check takes the client id %q from the gateway", id)
+					t.Errorf("the check uses the gateway's own client id %q", id)
 				}
 				if test.isOld && p.Version == packet.V5 {
 					return connack(packet.V5, packet.UnsupportedProtocolVersion, nil)
@@ -70,14 +70,14 @@ func TestCheck(t *testing.T) {
 				t.Errorf("the worst result is %s", worst)
 			}
 			if _, published := b.messageCounts(); published > 0 {
-				t.Errorf("the check has published %d messages", published)
+				t.Errorf("the check published %d messages", published)
 			}
 		})
 	}
 }
 
-// distantBroker returns the settings for a broker in memory with a round trip of 600 ms, and a Receive Maximum of 20. It responds
-// to a subscription with suback.
+// distantBroker returns the config for an in-memory broker with a round-trip time of 600 ms and a Receive
+// Maximum of 20. It responds to a subscription with suback.
 func distantBroker() Config {
 	serve := func(nc net.Conn) {
 		defer nc.Close()

@@ -18,12 +18,14 @@ import (
 const (
 	// outBytes is the size of the write buffer.
 	outBytes = 16 << 10
-	// checkInterval is the interval between calls of checkSilence, and busyCheckInterval that while messages are in flight.
+	// checkInterval is how often checkSilence is called. busyCheckInterval applies instead while messages are
+	// in flight.
 	checkInterval     = 5 * time.Second
 	busyCheckInterval = 500 * time.Millisecond
-	// stallTime is the time without a response, beyond the round trip, after which PINGREQ follows the messages in flight.
+	// stallTime is how long, beyond the round-trip time, messages in flight may go without a response before
+	// a PINGREQ is sent after them.
 	stallTime = 500 * time.Millisecond
-	// queuedBytes is how much a broker, a proxy or TLS may collect before the next message is handled.
+	// queuedBytes is how much data a broker, a proxy or TLS may buffer before the next message is processed.
 	queuedBytes = 64 << 10
 )
 
@@ -34,50 +36,52 @@ var (
 
 // conn is one connection to the broker. All flows share it.
 //
-// The reader's goroutine runs read and the methods that handle packets. Another one runs watch. The goroutines of the queues,
-// or of Post, publish and await. Methods take their own locks, except write. The order is writing, then mu.
+// One goroutine runs read and the packet handlers, and another runs watch. The goroutines of the queues, or
+// of Post, call publish and await. All methods except write do their own locking. The lock order is writing,
+// then mu.
 type conn struct {
-	// Constant once the goroutines start.
+	// Immutable once the goroutines have started.
 	sink     *Sink
-	ctx      context.Context // until the connection ends
+	ctx      context.Context // canceled when the connection closes
 	net      net.Conn
 	mqtt     *client.Conn
 	role     Role
 	clientID string
-	receiver client.Receiver // of role.Subscriber; nil without one
+	receiver client.Receiver // the receiver of role.Subscriber, or nil
 	negotiated
 	window  *window
 	opened  time.Time
 	sending chan struct{} // wakes watch when a message is sent while none is in flight
 
-	// The reader owns these.
+	// Owned by the reader goroutine.
 	in       *packet.Reader
-	releases bool // PUBRELs are in the buffer
+	releases bool // there are PUBRELs in the write buffer
 
 	writing  sync.Mutex // guards the fields up to mu
 	out      *bufio.Writer
-	packet   []byte // buffer of the latest packet, for reuse
-	writeErr error  // of the first write that failed
+	packet   []byte // reusable buffer for encoding packets
+	writeErr error  // the first write error
 
-	// mu guards the fields below. Invariant: a message is in flights from before it is written until its last answer, and
-	// messages are written in the order of their numbers, since publish holds writing too.
+	// mu guards the fields below. A message is tracked from before it is written until its final response.
+	// Messages are written in the order of their numbers, because publish also holds writing.
 	mu             sync.Mutex
 	flights        map[uint16]*flight // by packet identifier
-	bytes          int                // of all flights
-	lastID         uint16             // latest packet identifier
-	sent           int64              // number of messages
-	latestAnswered int64              // highest number of an answered message
-	progress       time.Time          // when the last answer arrived, or the first unanswered message was sent
-	received       time.Time          // when the last packet of the broker arrived
-	pinged         bool               // PINGREQ was sent since then
+	bytes          int                // total size of the messages in flight
+	lastID         uint16             // most recently used packet identifier
+	sent           int64              // number of messages sent
+	latestAnswered int64              // highest number of any message that has a response
+	progress       time.Time          // when the last response arrived, or when a message was sent with none in flight
+	received       time.Time          // when the last packet from the broker arrived
+	pinged         bool               // a PINGREQ has been sent since then
 	receivedBytes  int64              // mqtt.BytesReceived after the last packet, or at the last check
-	refused        bool               // the last answer was a refusal: some brokers close the connection after it
+	refused        bool               // the last response was a rejection, after which some brokers close the connection
 	acked          int64              // number of messages that the broker has accepted
 	pings          pings
 	aliases        aliases
 }
 
-// pings tracks how far the broker has read: its PINGRESP shows that it has all messages before the PINGREQ.
+// pings tracks how far the broker has read. A PINGRESP proves that it has received every message sent before
+// the PINGREQ.
 type pings struct {
 	open   int       // PINGREQs without a response
 	last   int64     // number of the last message before the latest PINGREQ
@@ -85,7 +89,7 @@ type pings struct {
 	readAt time.Time // when that became known
 }
 
-// flight is a record that was sent, or will be sent next.
+// flight is a record that has been sent or is about to be.
 type flight struct {
 	offset                         int64
 	topic                          string
@@ -93,16 +97,16 @@ type flight struct {
 	credit                         credit
 	qos                            byte
 	isRetained, triesWithoutRetain bool       // see retainSupport
-	number                         int64      // position of the message on its connection, from 1
+	number                         int64      // position of the message on its connection, starting at 1
 	at                             time.Time  // when it was sent
-	answer                         chan error // gets nil when the broker has taken the record
+	answer                         chan error // receives nil once the broker has accepted the record
 
-	// conn.mu guards these.
-	defines  *alias // nil: the message defines no topic alias
+	// Guarded by conn.mu.
+	defines  *alias // the topic alias that the message defines, or nil
 	released bool   // QoS 2: PUBREC has arrived
 }
 
-// describe adds offset and topic of the record to an error.
+// describe wraps err with the record's offset and topic.
 func (f *flight) describe(err error) error {
 	return fmt.Errorf("the record at offset %d for topic %.200q: %w", f.offset, f.topic, err)
 }
@@ -112,7 +116,8 @@ func newConn(s *Sink, c *client.Conn) *conn {
 		flights: map[uint16]*flight{}, received: time.Now(), opened: time.Now(), sending: make(chan struct{}, 1)}
 }
 
-// publish sends a message, and may replace its topic by an alias. The message may stay in the buffer until flush.
+// publish sends a message, possibly replacing its topic with an alias. The message may stay buffered until
+// the next flush.
 func (c *conn) publish(p *packet.Publish, f *flight) {
 	if c.receiver != nil {
 		c.receiver.Publishing(p)
@@ -136,14 +141,14 @@ func (c *conn) publish(p *packet.Publish, f *flight) {
 	c.packet = p.AppendTo(c.packet[:0], c.version)
 	c.write(c.packet)
 	if f.number == 1 {
-		c.write(nil) // in a segment of its own, it measures the round trip of the idle link
+		c.write(nil) // sent in its own segment, it measures the round-trip time of the idle link
 	}
 	if cap(c.packet) > outBytes {
 		c.packet = nil
 	}
 }
 
-// flush sends the buffer. Callers flush before they wait for an answer.
+// flush flushes the write buffer. Callers must flush before waiting for a response.
 func (c *conn) flush() {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -159,8 +164,9 @@ func (c *conn) send(packets []byte) error {
 	return c.writeErr
 }
 
-// write writes a packet to the buffer. If packet is nil, it flushes the buffer. After a failure the reader has
-// closeTimeout to read the DISCONNECT of the broker, which has the reason. The caller holds c.writing.
+// write writes a packet to the buffer, or flushes the buffer if packet is nil. After a write error, the
+// reader gets closeTimeout to read the broker's DISCONNECT, which contains the reason. The caller must hold
+// c.writing.
 func (c *conn) write(packet []byte) {
 	if c.writeErr != nil {
 		return
@@ -177,7 +183,7 @@ func (c *conn) write(packet []byte) {
 	}
 }
 
-// read handles the packets of the broker until the connection ends. It returns the reason.
+// read handles packets from the broker until the connection closes, and returns the reason.
 func (c *conn) read() error {
 	for {
 		h, body, err := client.ReadPacket(c.in)
@@ -186,7 +192,7 @@ func (c *conn) read() error {
 			err = c.handle(h, body)
 		}
 		if err == nil {
-			if c.releases && !c.in.Ready() { // the PUBRELs of all answers that were waiting leave together
+			if c.releases && !c.in.Ready() { // send the PUBRELs for all buffered responses together
 				c.releases = false
 				c.flush()
 			}
@@ -202,10 +208,10 @@ func (c *conn) read() error {
 	}
 }
 
-// handle handles a packet of the broker.
+// handle handles one packet from the broker.
 func (c *conn) handle(h packet.Header, body []byte) error {
 	c.mu.Lock()
-	if h.Type != packet.TypePublish { // with QoS 0 it gets no response, and the broker expects a packet within the keep alive
+	if h.Type != packet.TypePublish { // we don't respond to a QoS 0 PUBLISH, and the broker expects a packet within the keep alive
 		c.received, c.pinged = time.Now(), false
 	}
 	c.receivedBytes = c.mqtt.BytesReceived()
@@ -242,7 +248,7 @@ func (c *conn) handlePingresp() {
 	c.pings.open = max(0, c.pings.open-1)
 }
 
-// handleAnswer handles the answer to a message.
+// handleAnswer handles the broker's response to a message.
 func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
 	now := time.Now()
 	c.mu.Lock()
@@ -293,7 +299,7 @@ func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
 	return nil
 }
 
-// release writes PUBREL to the buffer. read flushes it.
+// release writes a PUBREL to the buffer. The read loop flushes it.
 func (c *conn) release(id uint16) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -301,7 +307,8 @@ func (c *conn) release(id uint16) {
 	c.releases = true
 }
 
-// watch sends PINGREQ when it is due. It returns when the connection ends, or when the broker is silent.
+// watch sends a PINGREQ whenever one is due. It returns when the connection closes or the broker becomes
+// unresponsive.
 func (c *conn) watch() error {
 	for {
 		c.mu.Lock()
@@ -331,8 +338,8 @@ func (c *conn) watch() error {
 	}
 }
 
-// noteIncomplete counts it as progress while a message for the receiver is still arriving. On a slow link, responses may wait behind a
-// large one for minutes.
+// noteIncomplete counts the bytes of a partially received message for the receiver as progress. On a slow
+// link, responses may be stuck behind a large message for minutes.
 func (c *conn) noteIncomplete() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -341,13 +348,13 @@ func (c *conn) noteIncomplete() {
 	}
 }
 
-// checkSilence reports whether to send PINGREQ. It returns an error if the broker is silent, or has dropped a message.
-// rtt is the longest time that an acknowledgment has taken.
+// checkSilence reports whether a PINGREQ should be sent. It returns an error if the broker is unresponsive or
+// has dropped a message. rtt is the longest time that any acknowledgment has taken.
 func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	drop := c.sink.timing.drop
-	if c.sink.throttle.isPacing() { // drops are expected, and each stalls the connection until it is noticed
+	if c.sink.throttle.isPacing() { // drops are expected, and each one stalls the connection until it is detected
 		drop /= 3
 	}
 	largest := 0
@@ -357,7 +364,7 @@ func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err er
 			return false, errDropped
 		}
 	}
-	// On a slow uplink, the next response has to wait until the next message has arrived.
+	// On a slow uplink, the next response can't come until the next message has been transferred.
 	timeout := c.sink.timing.answer + sendTime(min(c.bytes, largest+queuedBytes))
 	stalled, silence := now.Sub(c.progress), now.Sub(c.received)
 	if len(c.flights) > 0 && stalled >= timeout {
@@ -368,7 +375,7 @@ func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err er
 	}
 
 	keepAliveDue := silence >= c.ping && !c.pinged
-	// PINGRESP will show whether the messages are still on their way, or the broker has read them.
+	// The PINGRESP will show whether the messages are still in transit or the broker has already read them.
 	isStalled := len(c.flights) > 0 && stalled >= stallTime+rtt
 	sentSincePing := c.pings.last < c.sent
 	checkDue := isStalled && sentSincePing && c.pings.open == 0
@@ -381,24 +388,25 @@ func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err er
 	return true, nil
 }
 
-// isDropped reports whether the broker had read the message f before the deadline, and has not responded. A broker that has
-// acknowledged nothing yet may just be slow. The caller holds c.mu.
+// isDropped reports whether the broker read message f before the deadline and has not responded to it. A
+// broker that has not acknowledged anything yet may just be slow. The caller must hold c.mu.
 func (c *conn) isDropped(f *flight, deadline time.Time) bool {
 	switch {
 	case c.acked == 0 || f.released:
 		return false
 	case f.number < c.latestAnswered:
 		return !f.at.After(deadline)
-	case f.number <= c.pings.read: // but a broker that delays messages acknowledges one now and then
+	case f.number <= c.pings.read: // a broker that is only delaying messages still acknowledges one occasionally
 		return !c.pings.readAt.After(deadline) && !c.progress.After(deadline)
 	}
 	return false
 }
 
-// explainEnd tells the throttle what the error that ends the connection suggests about a rate limit. It returns err.
+// explainEnd tells the throttle what err, the error that is closing the connection, suggests about a rate
+// limit. It returns err.
 func (c *conn) explainEnd(err error) error {
 	if c.ctx.Err() != nil {
-		return err // the connection had ended before
+		return err // the connection was already closed
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -426,7 +434,8 @@ func (c *conn) explainEnd(err error) error {
 	return err
 }
 
-// await waits for the answer to a message. It returns nil, a *refusal, or the reason why the connection has ended.
+// await waits for the response to a message. It returns nil, the broker's rejection, or the reason why the
+// connection closed.
 func (c *conn) await(f *flight) error {
 	select {
 	case err := <-f.answer:
@@ -434,36 +443,37 @@ func (c *conn) await(f *flight) error {
 	case <-c.ctx.Done():
 	}
 	select {
-	case err := <-f.answer: // it arrived just before the end
+	case err := <-f.answer: // it arrived just before the connection closed
 		return err
 	default:
 		return context.Cause(c.ctx)
 	}
 }
 
-// isOvertaken reports whether the broker has answered a later message than f.
+// isOvertaken reports whether the broker has responded to a message that was sent after f.
 func (c *conn) isOvertaken(f *flight) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return f.number < c.latestAnswered && !f.released
 }
 
-// isAlone reports whether only one message was unanswered when the connection ended.
+// isAlone reports whether exactly one message was in flight when the connection closed.
 func (c *conn) isAlone() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.flights) == 1
 }
 
-// hasRefused reports whether the broker's last answer before the end was a refusal.
+// hasRefused reports whether the broker's last response before the connection closed was a rejection.
 func (c *conn) hasRefused() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.refused
 }
 
-// close ends the connection for a reason. If that is context.Canceled, the broker gets DISCONNECT, and time to read the messages before it.
-// Otherwise a new connection with the same client id could make it drop these messages.
+// close closes the connection for the given reason. If the reason is context.Canceled, it sends DISCONNECT
+// and gives the broker time to read the preceding messages. Without that, a new connection with the same
+// client ID could make the broker drop them.
 func (c *conn) close(reason error) {
 	isClean := errors.Is(reason, context.Canceled)
 	if !isClean {
@@ -484,9 +494,10 @@ func (c *conn) close(reason error) {
 	c.write(nil)
 }
 
-// slowBytes is the bandwidth, in bytes per second, below which a connection may time out while the broker still reads.
+// slowBytes is the bandwidth, in bytes per second, below which a connection may time out even though the
+// broker is still reading.
 const slowBytes = 2 << 10
 
-// sendTime returns the time that unanswered bytes add to the timeout of an answer. A write returns when the kernel has its
-// bytes, which is long before they arrive on a slow uplink.
+// sendTime returns how much the given bytes in flight add to the response timeout. A write returns as soon as
+// the kernel has the bytes, which on a slow uplink is long before they arrive.
 func sendTime(bytes int) time.Duration { return time.Duration(bytes/slowBytes) * time.Second }

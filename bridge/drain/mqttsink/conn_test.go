@@ -16,14 +16,14 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The gateway keeps exactly Window messages unacknowledged, as long as records wait.
+// While there is a backlog, the gateway keeps exactly Window messages unacknowledged.
 func TestWindow(t *testing.T) {
 	b := newBroker(t)
 	cfg := b.config()
 	cfg.Window = 7
 	l := sinktest.NewLog("s", 0).Fill(t, 1, 1)
 	g := start(t, cfg, l)
-	b.awaitMessages(1) // the first batch of an attempt is sent alone
+	b.awaitMessages(1) // the first batch of an attempt is sent on its own
 	b.ackOldest(1)
 	g.AwaitDrained(nil, l)
 	l.Fill(t, 10, 10)
@@ -49,7 +49,7 @@ func TestWindowOfBytes(t *testing.T) {
 	l.Bytes, l.Codec = 900_000, metadata.CodecZstd
 	l.Fill(t, 8, 1)
 	g := start(t, b.config(), l)
-	b.awaitMessages(1) // the first batch is sent alone
+	b.awaitMessages(1) // the first batch is sent on its own
 	b.ackOldest(1)
 	b.awaitMessages(5)
 	for range 7 {
@@ -64,7 +64,8 @@ func TestWindowOfBytes(t *testing.T) {
 	g.AwaitDrained(nil, l)
 }
 
-// The backlog has 50 MB. The heap grows by less than 16 MB, both with a full window and when all is drained.
+// With a 50 MB backlog, the heap grows by less than 16 MB, both when the window is full and when everything
+// is drained.
 func TestMemoryWithLargeBacklog(t *testing.T) {
 	b := newBroker(t)
 	l := sinktest.NewLog("s", 0)
@@ -87,17 +88,17 @@ func TestMemoryWithLargeBacklog(t *testing.T) {
 		}
 	}
 	g := start(t, b.config(), l)
-	b.awaitMessages(50) // the first batch is sent alone
+	b.awaitMessages(50) // the first batch is sent on its own
 	b.ackOldest(50)
 	b.awaitMessages(50 + windowSize)
 	check("with a full window")
 	b.ackAll()
 	g.AwaitDrained(nil, l)
-	check("when all is drained")
+	check("when everything is drained")
 }
 
-// The status reports the uplink as down if the broker does not answer CONNECT, and an error if it does not acknowledge
-// messages.
+// The status reports the uplink as down if the broker does not respond to CONNECT, and reports an error if it
+// does not acknowledge messages.
 func TestUplinkState(t *testing.T) {
 	silent := newBroker(t)
 	silent.connack = func(int, *packet.Connect) reply { return reply{} }
@@ -107,7 +108,7 @@ func TestUplinkState(t *testing.T) {
 	g := sinktest.Start(t, s, sinktest.Setup{}, l)
 	g.Until("the uplink is down", func(s drain.Status) bool { return s.Uplink.State == drain.UplinkDown })
 	if up := g.Drainer.Status().Uplink; !up.LastAnswer.IsZero() || up.Mode != "at_least_once" {
-		t.Errorf("uplink %+v, want no answer yet, and mode at_least_once", up)
+		t.Errorf("uplink %+v, want no response yet, and mode at_least_once", up)
 	}
 	g.Stop()
 
@@ -115,14 +116,15 @@ func TestUplinkState(t *testing.T) {
 	s = sink(t, silent.config())
 	s.timing.answer = 50 * time.Millisecond
 	g = sinktest.Start(t, s, sinktest.Setup{}, l)
-	g.Until("the status shows the missing acknowledgement", func(s drain.Status) bool {
+	g.Until("the status shows the missing acknowledgment", func(s drain.Status) bool {
 		return strings.Contains(s.Uplink.LastError, "did not acknowledge")
 	})
 	g.Stop()
 }
 
-// A silent broker gets PINGREQ. The connection fails if the broker does not answer PINGREQ, does not answer any message, or
-// answers later messages but not an earlier one. On a slow uplink the timeout for large messages is longer.
+// A quiet broker is sent a PINGREQ. The connection fails if the broker does not respond to the PINGREQ, does
+// not respond to any message, or responds to later messages but not to an earlier one. On a slow uplink,
+// large messages get a longer timeout.
 func TestSilence(t *testing.T) {
 	now := time.Now()
 	ago := func(d time.Duration) time.Time { return now.Add(-d) }
@@ -138,22 +140,22 @@ func TestSilence(t *testing.T) {
 		ping bool
 		want error
 	}{
-		"just answered":                      {&conn{received: now}, false, nil},
-		"idle":                               {&conn{received: ago(PingInterval)}, true, nil},
-		"PINGREQ in flight":                  {&conn{received: ago(PingInterval + time.Second), pinged: true}, false, nil},
-		"no answer to PINGREQ":               {&conn{received: ago(PingInterval + AnswerTimeout), pinged: true}, false, client.ErrSilent},
-		"message in flight":                  {&conn{received: now, progress: ago(AnswerTimeout - 1), flights: message(1, AnswerTimeout-1)}, false, nil},
-		"no answer to any message":           {&conn{received: now, progress: ago(AnswerTimeout), flights: message(1, AnswerTimeout)}, false, errUnanswered},
-		"only a later message answered":      {&conn{received: now, progress: now, acked: 1, latestAnswered: 2, flights: message(1, DropTimeout)}, false, errDropped},
-		"a later message just answered":      {&conn{received: now, progress: now, acked: 1, latestAnswered: 2, flights: message(1, DropTimeout-1)}, false, nil},
-		"responses have stalled":             {&conn{received: now, progress: ago(stallTime), sent: 1, flights: message(1, stallTime)}, true, nil},
-		"read, but not answered":             {&conn{received: now, progress: ago(DropTimeout), acked: 1, pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, errDropped},
-		"read, and answered slowly":          {&conn{received: now, progress: now, acked: 1, pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, nil},
-		"read, first answer is slow":         {&conn{received: now, progress: ago(DropTimeout), pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, nil},
-		"many small messages in flight":      {&conn{received: now, progress: ago(3 * AnswerTimeout), flights: large(300), bytes: 1 << 20}, false, errUnanswered},
-		"earlier messages answered":          {&conn{received: now, progress: now, flights: message(1, AnswerTimeout)}, false, nil},
-		"slow uplink":                        {&conn{received: ago(PingInterval), progress: ago(2 * AnswerTimeout), flights: large(256 << 10), bytes: 256 << 10}, true, nil},
-		"no answer in time on a slow uplink": {&conn{received: now, progress: ago(5 * AnswerTimeout), flights: large(200 << 10), bytes: 200 << 10}, false, errUnanswered},
+		"just responded":                       {&conn{received: now}, false, nil},
+		"idle":                                 {&conn{received: ago(PingInterval)}, true, nil},
+		"PINGREQ in flight":                    {&conn{received: ago(PingInterval + time.Second), pinged: true}, false, nil},
+		"no response to PINGREQ":               {&conn{received: ago(PingInterval + AnswerTimeout), pinged: true}, false, client.ErrSilent},
+		"message in flight":                    {&conn{received: now, progress: ago(AnswerTimeout - 1), flights: message(1, AnswerTimeout-1)}, false, nil},
+		"no response to any message":           {&conn{received: now, progress: ago(AnswerTimeout), flights: message(1, AnswerTimeout)}, false, errUnanswered},
+		"only a later message acked":           {&conn{received: now, progress: now, acked: 1, latestAnswered: 2, flights: message(1, DropTimeout)}, false, errDropped},
+		"a later message just acked":           {&conn{received: now, progress: now, acked: 1, latestAnswered: 2, flights: message(1, DropTimeout-1)}, false, nil},
+		"responses have stalled":               {&conn{received: now, progress: ago(stallTime), sent: 1, flights: message(1, stallTime)}, true, nil},
+		"read, but not acked":                  {&conn{received: now, progress: ago(DropTimeout), acked: 1, pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, errDropped},
+		"read, and acked slowly":               {&conn{received: now, progress: now, acked: 1, pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, nil},
+		"read, first response is slow":         {&conn{received: now, progress: ago(DropTimeout), pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, nil},
+		"many small messages in flight":        {&conn{received: now, progress: ago(3 * AnswerTimeout), flights: large(300), bytes: 1 << 20}, false, errUnanswered},
+		"earlier messages acked":               {&conn{received: now, progress: now, flights: message(1, AnswerTimeout)}, false, nil},
+		"slow uplink":                          {&conn{received: ago(PingInterval), progress: ago(2 * AnswerTimeout), flights: large(256 << 10), bytes: 256 << 10}, true, nil},
+		"no response in time on a slow uplink": {&conn{received: now, progress: ago(5 * AnswerTimeout), flights: large(200 << 10), bytes: 200 << 10}, false, errUnanswered},
 	} {
 		c.conn.sink, c.conn.ping = sink(t, Config{URL: "mqtt://h"}), PingInterval
 		c.conn.sink.timing.answer, c.conn.sink.timing.drop = AnswerTimeout, DropTimeout
@@ -163,7 +165,7 @@ func TestSilence(t *testing.T) {
 	}
 }
 
-// The server sends invalid packets. The connection ends, and the status shows an error.
+// The server sends invalid packets. The connection closes, and the status shows an error.
 func TestHostileBroker(t *testing.T) {
 	for name, bytes := range map[string]string{
 		"endless length":   "\x20\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff",
@@ -172,7 +174,7 @@ func TestHostileBroker(t *testing.T) {
 		"long puback":      "\x20\x02\x00\x00\x40\x7f",
 		"second connack":   "\x20\x02\x00\x00\x20\x02\x00\x00",
 		"unknown code":     "\x20\x02\x00\x63",
-		"puback at first":  "\x40\x02\x00\x01",
+		"puback first":     "\x40\x02\x00\x01",
 		"not MQTT":         "HTTP/1.1 400 Bad Request\r\n\r\n",
 		"unexpected flags": "\x20\x02\x00\x00\x4f\x02\x00\x01",
 		"unknown message":  "\x20\x03\x00\x00\x00\x40\x02\x12\x34",
@@ -197,7 +199,7 @@ func TestTLS(t *testing.T) {
 	cfg.URL = strings.Replace(cfg.URL, "mqtt:", "mqtts:", 1)
 	cfg.TLS = func() *tls.Config { return &tls.Config{RootCAs: x509.NewCertPool()} }
 	g := start(t, cfg, l)
-	g.Until("the certificate is refused", func(s drain.Status) bool { return strings.Contains(s.Uplink.LastError, "unknown authority") })
+	g.Until("the certificate is rejected", func(s drain.Status) bool { return strings.Contains(s.Uplink.LastError, "unknown authority") })
 	g.Stop()
 	cfg.TLS = func() *tls.Config { return &tls.Config{RootCAs: ca.Pool} }
 	g = start(t, cfg, l)

@@ -11,18 +11,18 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// negotiated has the settings of a connection: the result of CONNECT and CONNACK.
+// negotiated holds the connection parameters that result from CONNECT and CONNACK.
 type negotiated struct {
 	version  packet.Version
-	qos      byte          // of records; in a bridge, the highest
-	sizeMax  int64         // largest size of a PUBLISH packet
-	messages int           // number of messages that may be unanswered
+	qos      byte          // QoS for records; in a bridge, the maximum
+	sizeMax  int64         // maximum size of a PUBLISH packet
+	messages int           // maximum number of messages in flight
 	receives int           // the broker's Receive Maximum
 	retains  bool          // the broker supports retained messages
-	ping     time.Duration // time without a packet of the broker until PINGREQ
+	ping     time.Duration // how long the broker may be quiet before a PINGREQ is sent
 }
 
-// dial connects in a role, with the best protocol that the broker accepts.
+// dial connects in the given role, using the best protocol that the broker accepts.
 func (s *Sink) dial(ctx context.Context, role Role) (*conn, error) {
 	broker, err := s.settings()
 	if err != nil {
@@ -34,7 +34,7 @@ func (s *Sink) dial(ctx context.Context, role Role) (*conn, error) {
 		session = role.Subscriber.Session()
 	}
 	session.KeepAlive, session.NoRetain = s.cfg.KeepAlive, !s.cfg.Retain
-	if role.ClientID == "" { // not a second gateway of the site
+	if role.ClientID == "" { // this is not a second gateway of the site
 		session.StateTopic = s.cfg.StateTopic
 	}
 	var first *client.Conn
@@ -54,15 +54,15 @@ func (s *Sink) dial(ctx context.Context, role Role) (*conn, error) {
 		return nil, err
 	}
 	if session.Expiry > 0 {
-		// A session keeps the packet id of an unfinished QoS 2 message. The next connection would use it for another record, which the
-		// broker would discard as a duplicate.
+		// A persistent session remembers the packet ID of an unfinished QoS 2 message. The next connection
+		// would reuse that ID for another record, which the broker would discard as a duplicate.
 		c.qos = 1
 	}
 	c.window = newWindow(c.messages, &s.throttle, c.flush)
 	return c, nil
 }
 
-// negotiate applies the limits of the broker.
+// negotiate applies the broker's limits.
 func (c *conn) negotiate(p *packet.Properties) error {
 	cfg := &c.sink.cfg
 	c.qos = cfg.QoS
@@ -77,7 +77,7 @@ func (c *conn) negotiate(p *packet.Properties) error {
 	c.sizeMax = int64(p.Number(packet.MaximumPacketSize, packet.RemainingLengthMax))
 	c.ping = client.PingInterval(p, c.sink.timing.ping)
 	if c.qos == 0 {
-		return errors.New("the broker allows QoS 0 only, which has no acknowledgements: records wait until it allows QoS 1")
+		return errors.New("the broker allows QoS 0 only, which has no acknowledgments: records wait until it allows QoS 1")
 	}
 	return nil
 }

@@ -20,8 +20,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// While ten thousand records are drained, the broker is killed, connections are cut, and answers are lost. All records
-// arrive, in order. At most a window of them is repeated for each failure.
+// While ten thousand records are being drained, the broker is killed, connections are cut, and responses are
+// lost. All records arrive in order, with at most one window of duplicates per failure.
 func TestBrokerKilledAndConnectionsCut(t *testing.T) {
 	m := startMosquitto(t, "")
 	l := subscribe(t, m)
@@ -63,7 +63,7 @@ func TestBrokerKilledAndConnectionsCut(t *testing.T) {
 	b.Fill(t, 2, 40)
 	g.AwaitDrained(nil, a, b)
 	f := l.awaitAll("plant/", a, b)
-	t.Logf("%d records, broker killed %d times, %d cuts, %d lost answers: %+v", a.HighWatermark()+b.HighWatermark(), rounds/4, rounds/2, rounds/4, f)
+	t.Logf("%d records, broker killed %d times, %d cuts, %d lost responses: %+v", a.HighWatermark()+b.HighWatermark(), rounds/4, rounds/2, rounds/4, f)
 	if f.lost != 0 || f.outOfOrder != 0 || f.unknown != 0 {
 		t.Errorf("got %+v, want no lost, unknown or unordered record", f)
 	}
@@ -71,11 +71,12 @@ func TestBrokerKilledAndConnectionsCut(t *testing.T) {
 		t.Errorf("%d repeated records after %d failures, want at most %d for each", f.repeated, n, windowSize+1)
 	}
 	if q := g.Quarantine.Names(); len(q) != 0 {
-		t.Errorf("quarantined: %v, want none", q)
+		t.Errorf("dead-lettered: %v, want none", q)
 	}
 }
 
-// The gateway is killed at different steps. Its successor begins at the saved cursor, and all records arrive in order.
+// The gateway is killed at various steps. Its successor resumes from the saved cursor, and all records arrive
+// in order.
 func TestGatewayKilled(t *testing.T) {
 	m := startMosquitto(t, "")
 	l := subscribe(t, m)
@@ -133,7 +134,7 @@ func TestTopics(t *testing.T) {
 	}
 }
 
-// Mosquitto accepts each topic that isTopic accepts. Otherwise it would close the connection.
+// Mosquitto accepts every topic that isTopic accepts. If it did not, it would close the connection.
 func TestMosquittoAcceptsTopics(t *testing.T) {
 	m := startMosquitto(t, "")
 	l := subscribe(t, m)
@@ -159,9 +160,9 @@ func TestMosquittoAcceptsTopics(t *testing.T) {
 	}
 }
 
-// Mosquitto refuses some records because of their topic or size. These are quarantined, and all others arrive once and in
-// order. With max_queued_messages 0 Mosquitto 2.0.11 closes the connection after each refusal, so records that were in
-// flight are repeated.
+// Mosquitto rejects some records because of their topic or size. Those are dead-lettered, and all others
+// arrive exactly once and in order. With max_queued_messages 0, Mosquitto 2.0.11 closes the connection after
+// each rejection, so the records in flight are duplicated.
 func TestMosquittoRefuses(t *testing.T) {
 	accessList := filepath.Join(t.TempDir(), "acl")
 	if err := os.WriteFile(accessList, []byte("topic read #\ntopic write plant/a\ntopic write plant/b\n"), 0o600); err != nil {
@@ -186,7 +187,7 @@ func TestMosquittoRefuses(t *testing.T) {
 			g := start(t, m.config(), a, b)
 			up := drainQuickly(g, a, b).Uplink
 			if q := g.Quarantine.Names(); !slices.Equal(q, []string{"a/0@31-31 PACKET_TOO_LARGE", "a/0@34-34 PACKET_TOO_LARGE", "a/0@35-35 NOT_AUTHORIZED", "a/0@37-37 NOT_AUTHORIZED"}) {
-				t.Errorf("quarantined: %v, want records 31, 34, 35 and 37", q)
+				t.Errorf("dead-lettered: %v, want records 31, 34, 35 and 37", q)
 			}
 			for log, want := range map[*sinktest.Log][]string{a: a.Values(31, 34, 35, 37), b: b.Values()} {
 				got := l.await("plant/"+log.ID.Stream, want[len(want)-1])

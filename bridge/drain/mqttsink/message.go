@@ -13,11 +13,12 @@ import (
 	"cistern/segstore/batch"
 )
 
-// suffixBase64 ends the name of a user property whose value is in base64, since it is not a valid MQTT string.
+// suffixBase64 is appended to the name of a user property whose value is base64-encoded because it is not a
+// valid MQTT string.
 const suffixBase64 = "-base64"
 
-// message returns the PUBLISH packet of a record, without the retain flag, and sets f.topic. It returns nil for a record that is not
-// to be sent, with a *refusal if that is a fault.
+// message returns the PUBLISH packet for a record, without the retain flag, and sets f.topic. It returns nil
+// if the record should not be sent, along with a rejection if that counts as a failure.
 func (p *publisher) message(r *queuedRecord, f *flight, now time.Time) (*packet.Publish, error) {
 	s := p.conn.sink
 	switch {
@@ -30,7 +31,8 @@ func (p *publisher) message(r *queuedRecord, f *flight, now time.Time) (*packet.
 	return p.drained(r, f.topic, now), nil
 }
 
-// drained returns the PUBLISH packet with all parts of a record. It shares the memory of the record.
+// drained returns a PUBLISH packet that carries every part of a record. The packet shares the record's
+// memory.
 func (p *publisher) drained(r *queuedRecord, topic string, now time.Time) *packet.Publish {
 	publish := &packet.Publish{QoS: p.conn.qos, Topic: []byte(topic), Payload: r.Value}
 	if p.conn.version != packet.V5 {
@@ -53,7 +55,8 @@ func (p *publisher) drained(r *queuedRecord, topic string, now time.Time) *packe
 	return publish
 }
 
-// isImplied reports whether a message says elsewhere what a header says: in its topic, or in the first part of its id.
+// isImplied reports whether a header is redundant because the message's topic, or the first part of its ID,
+// has the same information.
 func (p *publisher) isImplied(h *batch.RecordHeader, topic string) bool {
 	cfg := &p.conn.sink.cfg
 	switch h.Key {
@@ -65,8 +68,9 @@ func (p *publisher) isImplied(h *batch.RecordHeader, topic string) bool {
 	return false
 }
 
-// addHeader adds a header of a record. If the header was an MQTT property of the device's message, it becomes the
-// same property, otherwise a user property. waited is the age of the record.
+// addHeader adds a record header to p. A header that was an MQTT property of the device's message becomes
+// that property again, and any other header becomes a user property. The last argument is the age of the
+// record.
 func addHeader(p *packet.Publish, h *batch.RecordHeader, waited time.Duration) {
 	switch id := record.PropertyOf(h.Key); id {
 	case packet.CorrelationData:
@@ -78,13 +82,13 @@ func addHeader(p *packet.Publish, h *batch.RecordHeader, waited time.Duration) {
 			return
 		}
 	case packet.PayloadFormatIndicator:
-		if utf8.Valid(p.Payload) { // otherwise a broker may refuse the message
+		if utf8.Valid(p.Payload) { // otherwise the broker may reject the message
 			p.Properties.SetNumber(id, 1)
 			return
 		}
 	case packet.MessageExpiryInterval:
-		// An expired record is sent without an interval, or the broker would delete it. The user property
-		// has the original interval.
+		// An expired record is sent without an interval, because the broker would otherwise delete it. The
+		// user property keeps the original interval.
 		seconds, err := strconv.ParseUint(string(h.Value), 10, 32)
 		if left := int64(seconds) - int64(max(0, waited)/time.Second); err == nil && left > 0 {
 			p.Properties.SetNumber(id, uint32(left))

@@ -13,7 +13,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// In MQTT 5 a message has the time and the headers of its record, and the MQTT properties of the device's message.
+// With MQTT 5, a message carries its record's timestamp and headers, and the MQTT properties of the device's
+// message.
 func TestMessageProperties(t *testing.T) {
 	b := newBroker(t)
 	b.reply = func(p *packet.Publish) reply { return puback(p, packet.Success) }
@@ -53,7 +54,7 @@ func TestMessageProperties(t *testing.T) {
 	for i, m := range b.accepted {
 		c, p := records[i], m.properties
 		left := p.Number(packet.MessageExpiryInterval, 0)
-		if left < 3600 && left > 3500 { // some seconds have passed since
+		if left < 3600 && left > 3500 { // a few seconds have passed since then
 			left = 3600
 		}
 		got := fmt.Sprintf("%s %s %q %d %d", p.Field(packet.ContentType), p.Field(packet.ResponseTopic), p.Field(packet.CorrelationData), p.Number(packet.PayloadFormatIndicator, 0), left)

@@ -38,7 +38,7 @@ func (m mosquitto) config() Config {
 	return Config{URL: "mqtt://" + m.Address, ClientID: "cistern-test", Prefix: "plant/", QoS: 1, Window: windowSize, Logger: sinktest.Logger()}
 }
 
-// sink returns a sink with a short back-off, and timeouts that are long enough for a busy machine.
+// sink returns a sink with a short backoff, and with timeouts that are long enough for a busy host.
 func sink(t testing.TB, cfg Config) *Sink {
 	t.Helper()
 	s, err := New(cfg)
@@ -57,14 +57,15 @@ func start(t testing.TB, cfg Config, logs ...*sinktest.Log) *sinktest.Gateway {
 	return sinktest.Start(t, sink(t, cfg), sinktest.Setup{}, logs...)
 }
 
-// drainQuickly waits until logs are drained, and ends each back-off at once. Then it stops the gateway, and returns its last status.
+// drainQuickly waits until logs are drained, skipping every backoff. Then it stops the gateway and returns
+// its final status.
 func drainQuickly(g *sinktest.Gateway, logs ...*sinktest.Log) drain.Status {
 	defer g.Stop()
 	g.Until("all records are drained", func(drain.Status) bool {
 		g.Drainer.RetryNow()
 		return !slices.ContainsFunc(logs, func(l *sinktest.Log) bool { return g.Cursor(l) != l.HighWatermark() })
 	})
-	return g.Drainer.Status() // that of Until is from before the cursors were read
+	return g.Drainer.Status() // the status from Until predates the reading of the cursors
 }
 
 // dialThrough returns a Dialer whose connections are wrapped.
@@ -78,8 +79,9 @@ func dialThrough(wrap func(net.Conn) net.Conn) client.Dialer {
 	}
 }
 
-// subscriber receives and stores all messages. It uses QoS 0, so that the broker sends each message at once. With QoS 1
-// a killed broker would lose messages that wait for acknowledgements.
+// subscriber receives and stores all messages. It uses QoS 0 so that the broker forwards each message
+// immediately. With QoS 1, a killed broker would lose the messages that are queued behind missing
+// acknowledgments.
 type subscriber struct {
 	t      testing.TB
 	client mqtt.Client
@@ -89,15 +91,15 @@ type subscriber struct {
 	values map[string][]string // values by topic, in the order of arrival
 }
 
-// subscribe returns a subscriber that is connected.
+// subscribe returns a connected subscriber.
 func subscribe(t testing.TB, m mosquitto) *subscriber {
 	l := &subscriber{t: t, values: map[string][]string{}}
 	l.connect(m)
 	return l
 }
 
-// connect connects and subscribes. After a restart of the broker the test calls it again. It waits for the remaining
-// messages of the old connection, since they would otherwise be stored after newer ones.
+// connect connects and subscribes. The test calls it again after restarting the broker. It first waits for
+// the remaining messages on the old connection, which would otherwise be stored after newer ones.
 func (s *subscriber) connect(m mosquitto) {
 	s.t.Helper()
 	if s.client != nil {
@@ -124,8 +126,8 @@ func (s *subscriber) receive(_ mqtt.Client, m mqtt.Message) {
 	s.values[m.Topic()] = append(s.values[m.Topic()], string(m.Payload()))
 }
 
-// findings has numbers of records. A record is out of order if it arrives for the first time before its predecessor on
-// the topic.
+// findings holds record counts. A record is out of order if it first arrives before its predecessor on the
+// topic.
 type findings struct{ lost, repeated, outOfOrder, unknown int }
 
 // compare compares the received values with the records of logs.
@@ -179,7 +181,7 @@ func (s *subscriber) awaitAll(prefix string, logs ...*sinktest.Log) (f findings)
 	return f
 }
 
-// await waits until a value has arrived for a topic. It returns all values that have arrived there.
+// await waits until a value has arrived on a topic, and returns all values that have arrived on it.
 func (s *subscriber) await(topic, value string) (values []string) {
 	s.t.Helper()
 	await.True(s.t, func() bool {

@@ -14,11 +14,11 @@ import (
 	"cistern/segstore/batch"
 )
 
-// batchingCentre answers several records at a time, in their order, as MQTT brokers do.
+// batchingCentre responds to several records at a time, in order, as MQTT brokers do.
 type batchingCentre struct {
-	rng      *rand.Rand // chooses when to answer; nil: the centre answers when no more records wait
+	rng      *rand.Rand // chooses when to respond; if nil, it responds when the queue is empty
 	refused  map[int64]bool
-	cutsLeft int     // connections that will still break
+	cutsLeft int     // number of connections that are still to break
 	got      []int64 // in the order of arrival
 	pending  []int64
 }
@@ -59,7 +59,7 @@ func (b *batchingCentre) answer(q *queue) (refused bool, err error) {
 	return refused, nil
 }
 
-// fakeDrain sends like drain: it divides the records into pieces at any offsets.
+// fakeDrain sends the way the drain does, splitting the records into batches at arbitrary offsets.
 type fakeDrain struct {
 	t      *testing.T
 	sink   *Sink
@@ -85,8 +85,8 @@ func (f *fakeDrain) reopen() {
 	}
 }
 
-// send sends one batch for each two successive offsets: from the first to the second, and so on. It returns
-// the offset behind the records that have arrived, and the first error.
+// send sends one batch for each pair of consecutive offsets. It returns the offset just past the records that
+// have arrived, and the first error.
 func (f *fakeDrain) send(offsets ...int64) (next int64, err error) {
 	f.t.Helper()
 	results := make(chan error, len(offsets))
@@ -112,8 +112,8 @@ func (f *fakeDrain) send(offsets ...int64) (next int64, err error) {
 	return next, err
 }
 
-// The centre refuses some records, and takes later ones that were already in flight. drain sends the refused
-// ones again, alone. All others arrive once and in order, also when connections end.
+// The upstream rejects some records and accepts later ones that were already in flight. The drain resends
+// each rejected record on its own. All others arrive exactly once and in order, even when connections close.
 func TestPiecesOfBatches(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -140,7 +140,7 @@ func TestPiecesOfBatches(t *testing.T) {
 			}
 			r := refusal.Records
 			if refusal.Kind != drain.Refused || r.To != r.From+1 || !centre.refused[r.From] || r.From < at {
-				t.Fatalf("seed %d: got the refusal %+v at offset %d, want that of one refused record", seed, refusal, at)
+				t.Fatalf("seed %d: got the rejection %+v at offset %d, want one for a single rejected record", seed, refusal, at)
 			}
 			if at < r.From {
 				if at, err = s.send(at, r.From); err != nil {
@@ -151,19 +151,19 @@ func TestPiecesOfBatches(t *testing.T) {
 				continue
 			}
 			if drain.KindOf(err) != drain.Refused {
-				t.Fatalf("seed %d: record %d was sent alone: got %v, want a refusal", seed, r.From, err)
+				t.Fatalf("seed %d: record %d was sent alone: got %v, want a rejection", seed, r.From, err)
 			}
 			at = r.To
 			s.reopen()
 		}
 		if !slices.Equal(centre.got, want) {
-			t.Fatalf("seed %d: the centre got %v, want %v", seed, centre.got, want)
+			t.Fatalf("seed %d: the upstream got %v, want %v", seed, centre.got, want)
 		}
 	}
 }
 
-// The centre has refused a record, and takes it when it is sent again. It also gets the later records again, so
-// that the last value of a topic arrives last.
+// The upstream rejects a record but accepts it when it is resent. The later records are then resent too, so
+// that the latest value of a topic arrives last.
 func TestRefusedRecordIsTakenLater(t *testing.T) {
 	for _, reopened := range []bool{false, true} {
 		centre := &batchingCentre{refused: map[int64]bool{3: true, 5: true}}
@@ -180,7 +180,7 @@ func TestRefusedRecordIsTakenLater(t *testing.T) {
 		}
 		want := slices.Concat(offsets(0, 3), []int64{4, 6, 7, 8, 9}, offsets(3, 10))
 		if !slices.Equal(centre.got, want) {
-			t.Errorf("sender reopened %v: the centre got %v, want %v", reopened, centre.got, want)
+			t.Errorf("sender reopened %v: the upstream got %v, want %v", reopened, centre.got, want)
 		}
 	}
 }

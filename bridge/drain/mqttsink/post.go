@@ -13,22 +13,23 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// postsClient ends the client id of the connection for posts.
+// postsClient is appended to the client ID of the connection for posts.
 const postsClient = "-status"
 
-// errNoPosts is the error of Post while Run is not running.
+// errNoPosts is returned by Post while Run is not running.
 var errNoPosts = errors.New("the uplink is not running")
 
-// posts is the connection for Post. It is not the one for records, since a broker may close a connection because of a
-// forbidden topic. Only if the broker allows no second connection do posts use that of the records.
+// posts manages the connection for Post. It is separate from the record connection, because a broker may
+// close a connection over a forbidden topic. Posts share the record connection only if the broker does not
+// allow a second one.
 type posts struct {
-	sink *Sink // has the settings of the connection, and is not run
+	sink *Sink // holds the connection's config; it is never run
 
 	mu      sync.Mutex      // held by Post
 	running context.Context // the context of Sink.Run; nil if it is not running
 	conn    *conn           // nil before the first post
-	shared  *conn           // the connection for records, if the broker has rejected a second one beside it
-	reading sync.WaitGroup  // goroutines of the connections
+	shared  *conn           // the record connection, if the broker has rejected a second connection
+	reading sync.WaitGroup  // the connections' goroutines
 }
 
 func newPosts(s *Sink) *posts { return &posts{sink: s.withClientID(s.cfg.ClientID + postsClient)} }
@@ -39,7 +40,7 @@ func (p *posts) start(ctx context.Context) {
 	p.running = ctx
 }
 
-// stop refuses further posts, and waits until the connection is closed.
+// stop rejects further posts and waits for the connection to close.
 func (p *posts) stop() {
 	p.mu.Lock()
 	p.running = nil
@@ -47,8 +48,12 @@ func (p *posts) stop() {
 	p.reading.Wait()
 }
 
-// Post implements drain.Poster. The value becomes the retained message of the topic prefix + stream + "/" + key, so
-// subscribers get the latest one at once.
+// Post implements [drain.Poster]. The value becomes the retained message of the topic prefix + stream + "/" +
+// key, so subscribers receive the latest one immediately.
+//
+// It returns a [*drain.Error] of kind [drain.Denied] if the topic is invalid or the broker does not allow the
+// topic or the connection, and ctx.Err() if ctx is canceled while it waits for the response. Other errors,
+// such as those from the network, are worth retrying.
 func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error {
 	topic := s.cfg.Prefix + stream + "/" + key
 	if !isTopic(topic) {
@@ -62,11 +67,11 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 		return err
 	}
 	report := &packet.Publish{QoS: min(c.qos, s.cfg.QoS), Retain: c.retains, Topic: []byte(topic), Payload: value}
-	s.cfg.Origin.Mark(report) // MQTT 3.1.1 leaves it out
+	s.cfg.Origin.Mark(report) // omitted with MQTT 3.1.1
 	if c == p.shared {
 		err = p.publishAmongRecords(ctx, c, report)
 	} else {
-		defer context.AfterFunc(ctx, func() { c.net.Close() })() // ends await
+		defer context.AfterFunc(ctx, func() { c.net.Close() })() // interrupts await
 		err = c.publishAndAwait(report, credit{})
 	}
 	if err == nil || ctx.Err() != nil {
@@ -74,14 +79,14 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 	}
 	refused, isRefusal := errors.AsType[*refusal](err)
 	isTemporary := isRefusal && answers[refused.Reason].meaning == temporary
-	if isTemporary || c == p.shared && !isRefusal { // the records may be why their connection has ended
+	if isTemporary || c == p.shared && !isRefusal { // a record may have caused the shared connection to close
 		return err
 	}
-	// In MQTT 3.1.1 a broker refuses a message by closing the connection.
-	return &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("allow client %q the topic %q, with retained messages: %w", c.sink.cfg.ClientID, topic, err)}
+	// With MQTT 3.1.1, a broker rejects a message by closing the connection.
+	return &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("allow client %q to publish retained messages to topic %q: %w", c.sink.cfg.ClientID, topic, err)}
 }
 
-// publishAndAwait sends one message, and returns the broker's response to it.
+// publishAndAwait sends one message and returns the broker's response to it.
 func (c *conn) publishAndAwait(message *packet.Publish, taken credit) error {
 	f := &flight{topic: string(message.Topic), credit: taken, answer: make(chan error, 1)}
 	c.publish(message, f)
@@ -89,8 +94,8 @@ func (c *conn) publishAndAwait(message *packet.Publish, taken credit) error {
 	return c.await(f)
 }
 
-// publishAmongRecords sends a post over the connection for records. It is alone in flight, so that no record is blamed if the
-// broker closes the connection. If ctx ends, the connection stays open.
+// publishAmongRecords sends a post over the record connection. The post is the only message in flight, so
+// that no record is blamed if the broker closes the connection. Canceling ctx leaves the connection open.
 func (p *posts) publishAmongRecords(ctx context.Context, c *conn, report *packet.Publish) error {
 	taken, err := c.window.acquire(ctx, int(report.Size(c.version)), true)
 	if err != nil {
@@ -109,8 +114,9 @@ func (p *posts) publishAmongRecords(ctx context.Context, c *conn, report *packet
 	}
 }
 
-// postConn returns the connection for the next post. The error has the kind drain.Denied if the broker accepts the
-// connection for records, and rejects that for posts for a reason other than its quota. The caller holds s.posts.mu.
+// postConn returns the connection for the next post. The error has the kind drain.Denied if the broker
+// accepts the record connection but rejects the post connection for a reason other than its quota. The caller
+// must hold s.posts.mu.
 func (s *Sink) postConn(ctx context.Context) (*conn, error) {
 	p := s.posts
 	if p.running == nil {
@@ -136,13 +142,15 @@ func (s *Sink) postConn(ctx context.Context) (*conn, error) {
 	return c, err
 }
 
-// exceedsSessions reports whether err may mean that the broker allows this user no further session, as in Azure Event Grid.
+// exceedsSessions reports whether err may mean that this user has reached the broker's session limit, as
+// happens with Azure Event Grid.
 func exceedsSessions(err error) bool {
 	refused, ok := errors.AsType[*refusal](err)
 	return ok && refused.Packet == packet.TypeConnack && refused.Reason == packet.QuotaExceeded
 }
 
-// yield closes the connection for posts unless it is in use, so that the records can have the broker's only session.
+// yield closes the post connection unless it is in use, so that the records can have the broker's only
+// session.
 func (p *posts) yield() {
 	if !p.mu.TryLock() {
 		return
@@ -153,7 +161,7 @@ func (p *posts) yield() {
 	}
 }
 
-// connect returns the open connection, or a new one.
+// connect returns the open connection, or opens a new one.
 func (p *posts) connect(ctx context.Context) (*conn, error) {
 	if p.conn != nil && p.conn.ctx.Err() == nil {
 		return p.conn, nil
@@ -175,7 +183,8 @@ func (p *posts) connect(ctx context.Context) (*conn, error) {
 	return c, nil
 }
 
-// withClientID returns a sink with the settings of s, for another connection. It is not run.
+// withClientID returns a sink with the same config as s but a different client ID, for opening another
+// connection. It is never run.
 func (s *Sink) withClientID(id string) *Sink {
 	own := &Sink{cfg: s.cfg, broker: s.broker, timing: s.timing}
 	own.cfg.ClientID, own.cfg.StateTopic = id, ""

@@ -17,8 +17,8 @@ import (
 
 var _ drain.Poster = (*Sink)(nil)
 
-// Values are posted as retained messages, over another connection than the records. If the broker closes it, the error has
-// the cure. No record gets the topic of a post.
+// Values are posted as retained messages, on a separate connection from the records. If the broker closes it,
+// the error suggests the fix. No record is ever published to the topic of a post.
 func TestPost(t *testing.T) {
 	b := newBroker(t)
 	var mu sync.Mutex
@@ -52,7 +52,7 @@ func TestPost(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := post("plant/forbidden", "1"); drain.KindOf(err) != drain.Denied || !strings.Contains(err.Error(), `allow client "c-status" the topic "x/cistern.status/plant/forbidden"`) {
+	if err := post("plant/forbidden", "1"); drain.KindOf(err) != drain.Denied || !strings.Contains(err.Error(), `allow client "c-status" to publish retained messages to topic "x/cistern.status/plant/forbidden"`) {
 		t.Errorf("a forbidden topic: got %v", err)
 	}
 	if err := post("plant/#", "1"); drain.KindOf(err) != drain.Denied {
@@ -123,7 +123,7 @@ func TestPostWithoutSecondConnection(t *testing.T) {
 	}
 }
 
-// The connection for posts never keeps the records from the broker's only session.
+// The post connection never keeps the records from getting the broker's only session.
 func TestPostsYieldTheSession(t *testing.T) {
 	b := newBroker(t)
 	b.reply = func(p *packet.Publish) reply { return puback(p, packet.Success) }

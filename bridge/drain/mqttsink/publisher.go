@@ -20,21 +20,23 @@ import (
 type publisher struct {
 	conn      *conn
 	partition metadata.PartitionID
-	name      string // first part of the ids of its records
-	held      int64  // offset of the first record that was held since Publish was called; -1: none
+	name      string // prefix of its record IDs
+	held      int64  // offset of the first record held back since Publish was called, or -1
 
-	// mayBeOvertaken is set if another flow may have sent newer records with the same topics.
+	// mayBeOvertaken is set if another flow may have sent newer records to the same topics.
 	mayBeOvertaken bool
-	// backlogEnd is the end of the log when the flow was opened. Records before it may have been sent on an earlier connection.
+	// backlogEnd is the log end offset at the time the flow was opened. Records before it may have been sent
+	// on an earlier connection.
 	backlogEnd int64
 
-	// log identifies the flow's offsets in suspects and places. It is the partition, except for a replay: each numbers its
-	// records from 0.
+	// log is the key under which the sink tracks the flow's offsets. It is the partition, except for replays,
+	// each of which numbers its records from 0.
 	log metadata.PartitionID
 }
 
-// Publish publishes the queue's records until one fails, the queue is closed or the connection ends. It returns after all
-// answers. The error is about the first record that was neither acknowledged nor refused.
+// Publish publishes the queue's records until one fails, the queue is closed or the connection closes. It
+// waits for all responses before returning. The error refers to the first record that was neither
+// acknowledged nor rejected.
 func (p *publisher) Publish(q *queue) error {
 	ctx, stop := context.WithCancel(p.conn.ctx)
 	defer stop()
@@ -53,7 +55,7 @@ func (p *publisher) Publish(q *queue) error {
 		if err != nil {
 			break
 		}
-		if len(flights) == cap(flights) { // records that are not published take no room in the window
+		if len(flights) == cap(flights) { // records that are not published don't count against the window
 			p.conn.flush()
 		}
 		flights <- f
@@ -61,7 +63,7 @@ func (p *publisher) Publish(q *queue) error {
 			break
 		}
 		if f.mode == held && f.offset == p.held {
-			time.AfterFunc(p.conn.sink.timing.suspect, stop) // ends the wait for a later record
+			time.AfterFunc(p.conn.sink.timing.suspect, stop) // stops waiting for a later record
 		}
 	}
 	p.conn.flush()
@@ -70,8 +72,8 @@ func (p *publisher) Publish(q *queue) error {
 	return cmp.Or(failed, context.Cause(p.conn.ctx))
 }
 
-// send publishes a record, unless it is omitted, is too large for it, or is held until a later one was sent. It
-// returns an error only when ctx ends.
+// send publishes a record, unless it is omitted, is too large for the broker, or is held back until a later
+// record has been sent. It only returns an error if ctx is canceled.
 func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *flight, err error) {
 	c, s := p.conn, p.conn.sink
 	f = &flight{offset: r.Offset, answer: make(chan error, 1)}
@@ -109,7 +111,7 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *flight, err e
 	if f.credit, err = c.window.acquire(ctx, size, r.Alone || f.mode != together); err != nil {
 		return nil, err
 	}
-	if f.mode == delayed { // after a pause of all flows, a rate limit can't be the reason if it fails again
+	if f.mode == delayed { // once all flows have paused, another failure can't be due to a rate limit
 		if err := retry.Sleep(ctx, s.throttle.pause); err != nil {
 			c.window.release(f.credit)
 			return nil, err
@@ -120,9 +122,9 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *flight, err e
 	return f, nil
 }
 
-// handleAnswers waits for the answers in the order of the records. It reports records that have arrived or were
-// refused to q. After a failure it calls stop. It returns when all records are answered or the connection has
-// ended. The error is about the first record that has neither arrived nor was refused.
+// handleAnswers waits for the responses in record order, and reports to q which records have arrived or were
+// rejected. It calls stop after a failure. It returns once every record has a response or the connection has
+// closed. The error refers to the first record that neither arrived nor was rejected.
 func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func()) error {
 	suspects := &p.conn.sink.suspects
 	var first, last *flight // the first and the last record that failed
@@ -133,17 +135,17 @@ func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 		if err != nil && f.mode != held {
 			stop()
 		}
-		p.conn.window.release(f.credit) // after stop, or the next record could be sent
+		p.conn.window.release(f.credit) // must come after stop, or the next record could be sent
 		refused, _ := err.(*refusal)
 		if refused != nil && refused.isPermanent() && p.conn.sink.retain.mayBeReason(f) {
-			refused, err = nil, fmt.Errorf("%s; trying again without the retain flag", f.describe(err)) // not wrapped, so it is temporary
+			refused, err = nil, fmt.Errorf("%s; trying again without the retain flag", f.describe(err)) // not wrapped, so that it counts as temporary
 		}
 		switch {
 		case err == nil:
 			if f.mode != omitted {
 				suspects.arrived(p.log, f.offset, first == nil)
 			}
-			if first == nil { // otherwise it is sent again, behind the failed one
+			if first == nil { // otherwise it is resent after the failed one
 				q.Arrived(f.offset + 1)
 			}
 		case first != nil:
@@ -167,8 +169,8 @@ func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 	return err
 }
 
-// countResend updates the counters for a record that will be sent again, because it or an earlier one has failed. result is
-// its own result. failedTopics collects the topics of the records that have failed.
+// countResend updates the counters for a record that will be resent because it or an earlier record failed.
+// result is the record's own result. failedTopics accumulates the topics of the failed records.
 func (p *publisher) countResend(f *flight, result error, failedTopics map[string]bool) {
 	refused, _ := result.(*refusal)
 	published, rejected := f.number > 0, refused != nil && refused.Packet != packet.TypeDisconnect
@@ -182,12 +184,13 @@ func (p *publisher) countResend(f *flight, result error, failedTopics map[string
 	}
 }
 
-// classify returns the error for a failure that ended the connection, or that does not show whether the broker will
-// ever take the record f. last is the offset of the last record that failed. It updates the suspects.
+// classify returns the error for a failure that closed the connection, or that does not reveal whether the
+// broker will ever accept record f, and updates the suspects. last is the offset of the last record that
+// failed.
 func (p *publisher) classify(f *flight, last int64, failure error) error {
 	suspects := &p.conn.sink.suspects
 	reason, kind, exact := p.interpret(f, failure)
-	// A rate limit hits any record. Sending a later one first, as a probe, would reorder them for nothing.
+	// A rate limit can hit any record. Sending a later one first as a probe would reorder them needlessly.
 	mayBeThrottled := kind == unclear && f.mode == together && p.conn.sink.throttle.isPacing()
 	if exact {
 		if retry.HungUp(failure) && p.conn.version == packet.V311 && strings.Contains(f.topic, " ") {
@@ -207,7 +210,8 @@ func (p *publisher) classify(f *flight, last int64, failure error) error {
 	return suspects.addFailure(p.log, f.offset, reason, failure)
 }
 
-// interpret returns name and meaning of a failure. exact is true if the failure is about f, not about another record.
+// interpret returns the name and meaning of a failure. exact is true if the failure is known to be about f
+// rather than another record.
 func (p *publisher) interpret(f *flight, failure error) (reason string, kind meaning, exact bool) {
 	c := p.conn
 	if e, ok := errors.AsType[*refusal](failure); ok {

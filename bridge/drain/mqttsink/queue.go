@@ -14,50 +14,51 @@ import (
 	"cistern/segstore/batch"
 )
 
-// windowBatches is the maximum number of batches in flight for each flow. It is high, since batches may be small.
+// windowBatches is the maximum number of batches in flight per flow. It is high because batches may be small.
 const windowBatches = 64
 
 // queuedRecord is a record with the leader epoch of its batch.
 type queuedRecord struct {
 	batch.Record
 	Epoch int32
-	// Alone is set if the centre has probably refused the record before. Later records should wait
-	// for its answer, or they may arrive twice.
+	// Alone is set if the upstream has probably rejected the record before. Later records should wait for its
+	// response, or they may arrive twice.
 	Alone bool
 }
 
-// queue is the drain.Sender of one flow over one connection. Its goroutine unpacks the batches for a publisher, which
-// reports up to which offset records have arrived.
+// queue is the drain.Sender for one flow over one connection. Its goroutine unpacks batches for a publisher,
+// which reports the offset up to which records have arrived.
 //
 //	drain ─Send─▶ queue ─Records─▶ publisher ─▶ broker
 //	      ◀─done─       ◀─Arrived─
 //
-// A batch may begin and end anywhere in a stored batch. When the broker refuses a record for good, the batch fails with
-// an error that names the record. drain then sends the record alone, and the others in other batches. The sink remembers
-// which records have arrived, and does not send them again.
+// A batch may start and end anywhere within a stored batch. When the broker permanently rejects a record, the
+// batch fails with an error that identifies the record. The drain then sends that record on its own, and the
+// rest in other batches. The sink remembers which records have arrived and does not resend them.
 //
-// Only one batch is unpacked at a time. The waiting ones stay compressed, and count against the memory budget of drain.
+// Only one batch is unpacked at a time. The others stay compressed and count against the drain's memory
+// budget.
 type queue struct {
 	sink      *Sink
 	partition metadata.PartitionID
-	open      context.Context // until Close
+	open      context.Context // canceled by Close
 	close     context.CancelFunc
-	more      chan struct{} // gets a value after Send
+	more      chan struct{} // signaled by Send
 
-	recordsErr error // why Records ended; used only by the goroutine of run
+	recordsErr error // why Records stopped; only used by the run goroutine
 
 	mu      sync.Mutex
-	batches []*queuedBatch // unanswered batches, oldest first
+	batches []*queuedBatch // batches without a result yet, oldest first
 	taken   int            // number of batches that Records has yielded
-	next    int32          // the sequence number that Send accepts, -1: any
-	arrived int64          // the centre has all records below this offset
-	alone   int64          // the record to mark as Alone, -1: none
+	next    int32          // the sequence number that Send expects, or -1 for any
+	arrived int64          // the upstream has all records below this offset
+	alone   int64          // offset of the record to send on its own, or -1
 
-	refusal *drain.Error // of the first refused record since Publish was called
-	behind  place        // place after the last refused record; zero: none was refused
+	refusal *drain.Error // the first rejection since Publish was called
+	behind  place        // position just after the last rejected record; zero if there is none
 }
 
-// place identifies a record of a partition. It does not depend on the batch that contains the record.
+// place identifies a record of a partition, independently of the batch that contains it.
 type place struct {
 	partition metadata.PartitionID
 	epoch     int32
@@ -72,23 +73,23 @@ type queuedBatch struct {
 	done     func(centreOffset int64, err error)
 }
 
-// errWithdrawn is the result of batches that were not sent, since the queue was closed or an earlier
-// batch failed.
+// errWithdrawn is the result of batches that were not sent because the queue was closed or an earlier batch
+// failed.
 var errWithdrawn = errors.New("withdrawn before it was sent")
 
-// Target names the broker.
+// Target returns the broker's URL.
 func (q *queue) Target() string { return q.sink.cfg.URL }
 
-// Traits returns the window, and that sequence numbers may be used again.
+// Traits reports the window, and that sequence numbers may be reused.
 func (q *queue) Traits() drain.Traits {
 	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, PreferredBytes: q.sink.batchBytes()}
 }
 
-// Close withdraws the records that were not published yet, also in the middle of a batch.
+// Close withdraws the records that have not been published yet, even in the middle of a batch.
 func (q *queue) Close() { q.close() }
 
-// Send queues a batch. If its sequence number is not the next one, drain did not know yet that an earlier
-// batch had failed. The batch is withdrawn, or it would overtake the failed one.
+// Send queues a batch. An unexpected sequence number means that the drain did not know yet that an earlier
+// batch had failed. Such a batch is withdrawn, because it would overtake the failed one.
 func (q *queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64, error)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -99,16 +100,17 @@ func (q *queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64,
 	if q.next < 0 {
 		q.recall(h)
 	}
-	if h.NextOffset() <= q.arrived { // the batch behind this one may be the first of another queue
+	if h.NextOffset() <= q.arrived { // the next batch may be the first one of another queue
 		q.sink.places.remember(place{q.partition, h.LeaderEpoch, h.NextOffset()}, q.arrived)
 	}
-	q.next = (sequence + h.Count) & math.MaxInt32 // the highest sequence number is followed by 0
+	q.next = (sequence + h.Count) & math.MaxInt32 // sequence numbers wrap around to 0
 	q.batches = append(q.batches, &queuedBatch{bytes: b, header: *h, sequence: sequence, done: done})
-	q.reportDone() // the centre may have all its records
+	q.reportDone() // the upstream may already have all of its records
 	retry.Wake(q.more)
 }
 
-// startQueue returns a new queue. Its goroutine calls publish while there are batches: see publisher.Publish.
+// startQueue returns a new queue whose goroutine calls publish whenever there are batches; see
+// publisher.Publish.
 func (s *Sink) startQueue(p metadata.PartitionID, publish func(*queue) error) *queue {
 	q := &queue{sink: s, partition: p, more: make(chan struct{}, 1), next: -1, arrived: -1, alone: -1}
 	q.open, q.close = context.WithCancel(context.Background())
@@ -130,9 +132,9 @@ func (q *queue) run(publish func(*queue) error) {
 	q.fail(errWithdrawn)
 }
 
-// Records yields the queue's records, beginning with the first that the centre lacks. When
-// the queue is empty it yields nil once and waits. A record is valid until the next one. The
-// sequence ends with ctx, when the queue is closed, and before a batch that can't be unpacked.
+// Records yields the queue's records, starting with the first one that the upstream does not have. When the
+// queue is empty, it yields nil once and then waits. A record is only valid until the next one is yielded.
+// The sequence stops when ctx is canceled, when the queue is closed, or at a batch that can't be unpacked.
 func (q *queue) Records(ctx context.Context) iter.Seq[*queuedRecord] {
 	return func(yield func(*queuedRecord) bool) {
 		for ctx.Err() == nil && q.open.Err() == nil {
@@ -154,8 +156,8 @@ func (q *queue) Records(ctx context.Context) iter.Seq[*queuedRecord] {
 	}
 }
 
-// take returns the next batch, the first offset that the centre lacks, and the offset of the
-// record to mark as Alone.
+// take returns the next batch, the first offset that the upstream does not have, and the offset of the record
+// to send on its own.
 func (q *queue) take() (p *queuedBatch, from, alone int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -166,7 +168,7 @@ func (q *queue) take() (p *queuedBatch, from, alone int64) {
 	return q.batches[q.taken-1], q.arrived, q.alone
 }
 
-// unpack yields the records of a batch from an offset on. It returns false if Records has to end.
+// unpack yields the records of a batch, starting at offset from. It returns false if Records must stop.
 func (q *queue) unpack(p *queuedBatch, from, alone int64, yield func(*queuedRecord) bool) bool {
 	if _, err := batch.Verify(p.bytes); err != nil {
 		q.recordsErr = &drain.Error{Kind: drain.Corrupt, Reason: "CHECKSUM", Err: err}
@@ -189,7 +191,7 @@ func (q *queue) unpack(p *queuedBatch, from, alone int64, yield func(*queuedReco
 	return true
 }
 
-// Arrived reports that the centre has every record below next, except for refused ones.
+// Arrived reports that the upstream has every record below next, except for rejected ones.
 func (q *queue) Arrived(next int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -197,7 +199,7 @@ func (q *queue) Arrived(next int64) {
 		q.sink.places.remember(q.behind, next)
 		return
 	}
-	if q.behind != (place{}) { // the centre has taken a record that it had refused
+	if q.behind != (place{}) { // the upstream has accepted a record that it previously rejected
 		q.sink.places.remember(q.behind, 0)
 		q.behind = place{}
 	}
@@ -205,12 +207,12 @@ func (q *queue) Arrived(next int64) {
 	q.reportDone()
 }
 
-// Refused reports that the centre refuses the record at an offset for good. All records before
-// it have arrived or were refused. err holds the reason; Refused adds kind and offset.
+// Refused reports that the upstream has permanently rejected the record at offset. All earlier records have
+// arrived or were rejected. err holds the reason, and this method fills in its kind and offset.
 //
-// drain sends the record again, alone. If the centre refuses it again, drain quarantines it, and later
-// records that have arrived are not sent again. If the centre takes it now, they are sent again, so that
-// the last value of a topic arrives last.
+// The drain resends the record on its own. If the upstream rejects it again, the drain moves it to the
+// dead-letter queue, and later records that have already arrived are not resent. If the upstream accepts it
+// this time, they are resent, so that the latest value of a topic arrives last.
 func (q *queue) Refused(offset int64, err *drain.Error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -223,7 +225,7 @@ func (q *queue) Refused(offset int64, err *drain.Error) {
 	q.behind = q.placeOf(offset + 1)
 }
 
-// recall applies the stored position for the first batch. The caller holds q.mu.
+// recall restores the remembered progress, if any, for the queue's first batch. The caller must hold q.mu.
 func (q *queue) recall(first *batch.Header) {
 	at := place{q.partition, first.LeaderEpoch, first.BaseOffset}
 	if next, known := q.sink.places.recall(at); known {
@@ -233,7 +235,7 @@ func (q *queue) recall(first *batch.Header) {
 	}
 }
 
-// placeOf returns the place of an offset. The caller holds q.mu.
+// placeOf returns the position of the record at offset. The caller must hold q.mu.
 func (q *queue) placeOf(offset int64) place {
 	at := place{partition: q.partition, offset: offset}
 	for _, p := range q.batches {
@@ -244,8 +246,8 @@ func (q *queue) placeOf(offset int64) place {
 	return at
 }
 
-// reportDone calls done for the batches that have arrived. The caller holds q.mu, which keeps the
-// results in order.
+// reportDone calls done for the batches that have arrived. The caller must hold q.mu, which keeps the results
+// in order.
 func (q *queue) reportDone() {
 	for len(q.batches) > 0 && q.batches[0].header.NextOffset() <= q.arrived {
 		p := q.batches[0]
@@ -256,8 +258,8 @@ func (q *queue) reportDone() {
 	}
 }
 
-// fail reports err, or the refusal of a record, for the oldest batch and withdraws those behind
-// it. The records of the failed batch that have arrived are not sent again: see failPartly.
+// fail fails the oldest batch with err, or with the pending rejection if there is one, and withdraws the
+// batches after it. Records of the failed batch that have already arrived are not resent; see failPartly.
 func (q *queue) fail(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -279,30 +281,32 @@ func (q *queue) fail(err error) {
 	q.batches, q.taken = nil, 0
 }
 
-// failPartly returns the error for a batch whose first records have arrived. After a temporary failure the drain moves its
-// cursor behind them, so that not even a restart repeats them. Otherwise only the sink remembers them. The caller holds q.mu.
+// failPartly returns the error for a batch whose first records have arrived. After a temporary failure the
+// drain advances its cursor past them, so that they are not resent even after a restart. For other failures,
+// only the sink remembers them. The caller must hold q.mu.
 func (q *queue) failPartly(p *queuedBatch, err error) error {
 	if drain.KindOf(err) != drain.Retry {
 		q.sink.places.remember(q.placeOf(p.header.BaseOffset), q.arrived)
 		return err
 	}
-	if q.alone == q.arrived { // the next queue begins at this record, and has to send it alone too
+	if q.alone == q.arrived { // the next queue starts at this record, and must also send it on its own
 		q.sink.places.remember(q.placeOf(q.arrived), q.arrived)
 	}
 	return &drain.PartialError{Next: q.arrived, Err: err}
 }
 
-// places stores for later queues which records the broker has, since it does not report them.
+// places remembers for later queues which records the broker has received, since the broker can't be asked.
 type places struct {
 	mu      sync.Mutex
 	arrived map[place]int64
 }
 
-// rememberedMax is the maximum number of stored places. Each failure and each refused record may add one.
+// rememberedMax is the maximum number of remembered positions. Each failure and each rejected record may add
+// one.
 const rememberedMax = 4096
 
-// remember stores that the centre has the records from a place up to offset next. If there are rememberedMax places,
-// it drops them all, and their records may be sent again.
+// remember records that the upstream has the records from position at up to offset next. Once there are
+// rememberedMax entries, it drops them all, and their records may be resent.
 func (p *places) remember(at place, next int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

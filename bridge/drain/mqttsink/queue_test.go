@@ -19,7 +19,7 @@ import (
 // fakeCentre is a drain.Sink whose queues publish one record at a time, without a connection.
 type fakeCentre struct {
 	Sink
-	refuse func(offset int64) error // nil: all records are taken
+	refuse func(offset int64) error // if nil, all records are accepted
 
 	mu  sync.Mutex
 	got []int64
@@ -62,7 +62,7 @@ func (c *fakeCentre) publish(q *queue) error {
 	return nil
 }
 
-// offsets returns all offsets from from to to-1.
+// offsets returns the offsets in the range [from, to).
 func offsets(from, to int64) (all []int64) {
 	for o := from; o < to; o++ {
 		all = append(all, o)
@@ -70,8 +70,8 @@ func offsets(from, to int64) (all []int64) {
 	return all
 }
 
-// Connections end in the middle of batches. Each record arrives once, except for the refused record and the
-// damaged batch, which are quarantined.
+// Connections close in the middle of batches. Each record arrives exactly once, except for the rejected
+// record and the damaged batch, which are dead-lettered.
 func TestEachRecordOnce(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 20, 10)
 	log.Damage(155, batch.HeaderLen+5)
@@ -93,15 +93,15 @@ func TestEachRecordOnce(t *testing.T) {
 	drainQuickly(g, log)
 	want := slices.Concat(offsets(0, 42), offsets(43, 150), offsets(160, 200))
 	if !slices.Equal(c.got, want) {
-		t.Errorf("the centre got %v, want %v", c.got, want)
+		t.Errorf("the upstream got %v, want %v", c.got, want)
 	}
 	if quarantined := g.Quarantine.Names(); !slices.Equal(quarantined, []string{"s/0@150-159 DAMAGED_ON_FLASH", "s/0@42-42 TOO_LARGE"}) {
-		t.Errorf("quarantined: %v, want records 150-159 and 42", quarantined)
+		t.Errorf("dead-lettered: %v, want records 150-159 and 42", quarantined)
 	}
 }
 
-// After a batch has failed, the queue takes only a batch with the same sequence number. The sender may not know
-// of the failure yet, and its next batches would overtake the failed one.
+// After a batch has failed, the queue only accepts a batch with the same sequence number. The caller may not
+// know about the failure yet, and its next batches would overtake the failed one.
 func TestNoBatchOvertakesFailedOne(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 4, 5)
 	log.Damage(5, batch.HeaderLen+5)
@@ -137,7 +137,7 @@ func TestNoBatchOvertakesFailedOne(t *testing.T) {
 	send(10, 10)
 	send(15, 15)
 	expect("10 true retry", "15 true retry")
-	send(10, 5) // the sequence number of the quarantined batch
+	send(10, 5) // the sequence number of the dead-lettered batch
 	expect("10 false retry")
 	sender.Close()
 	cancel()
@@ -145,7 +145,7 @@ func TestNoBatchOvertakesFailedOne(t *testing.T) {
 		t.Error(err)
 	}
 	if want := slices.Concat(offsets(0, 5), offsets(10, 15)); !slices.Equal(c.got, want) {
-		t.Errorf("the centre got %v, want %v", c.got, want)
+		t.Errorf("the upstream got %v, want %v", c.got, want)
 	}
 }
 
@@ -155,13 +155,14 @@ func TestRememberedPlacesMax(t *testing.T) {
 		at := place{offset: int64(i)}
 		s.remember(at, at.offset+1)
 		if next, _ := s.recall(at); len(s.arrived) > rememberedMax || next != at.offset+1 {
-			t.Fatalf("after %d places: %d are stored, want at most %d; the last one: got offset %d, want %d", i+1, len(s.arrived), rememberedMax, next, at.offset+1)
+			t.Fatalf("after %d positions: %d are stored, want at most %d; the last one: got offset %d, want %d", i+1, len(s.arrived), rememberedMax, next, at.offset+1)
 		}
 	}
 }
 
-// The drain cuts the records before a rejected one into smaller batches, and opens another sender in between. They have
-// arrived, and are not sent again: they would follow later records of their topic.
+// The drain splits the records before a rejected one into smaller batches, and opens a new sender in between.
+// Those records have already arrived and are not resent, because they would then follow later records on
+// their topic.
 func TestArrivedRecordsAreCutAgain(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 3, 5)
 	c := &fakeCentre{}
@@ -178,6 +179,6 @@ func TestArrivedRecordsAreCutAgain(t *testing.T) {
 	}
 	c.queues.Wait()
 	if want := offsets(12, 15); !slices.Equal(c.got, want) {
-		t.Errorf("upstream got %v, want %v", c.got, want)
+		t.Errorf("the upstream got %v, want %v", c.got, want)
 	}
 }

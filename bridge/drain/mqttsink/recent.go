@@ -7,7 +7,8 @@ const (
 	recentSlot = 100 * time.Millisecond
 )
 
-// recentCount counts the events of the last recentSpan, with a resolution of recentSlot. The zero value is ready to use.
+// recentCount counts events over the last recentSpan, at a resolution of recentSlot. The zero value is ready
+// to use.
 type recentCount struct {
 	slots  [recentSpan / recentSlot]int // newest first
 	newest time.Time                    // start of slots[0]
@@ -26,7 +27,7 @@ func (r *recentCount) add(now time.Time) {
 	r.slots[0]++
 }
 
-// within returns the number of events in the span before now. span is at most recentSpan.
+// within returns the number of events in the span before now. span must not exceed recentSpan.
 func (r *recentCount) within(span time.Duration, now time.Time) (n int) {
 	age := now.Sub(r.newest)
 	for _, count := range r.slots {

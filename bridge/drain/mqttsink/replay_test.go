@@ -17,8 +17,8 @@ type replayLog struct{ *sinktest.Log }
 func (replayLog) OffsetForTime(from, _ int64) int64 { return from }
 func (replayLog) DeletedBefore() (time.Time, bool)  { return time.Time{}, false }
 
-// Behind a rejected record, the sink remembers which offsets the broker has. That must not keep a later replay from sending
-// its records with these offsets.
+// After a rejected record, the sink remembers which offsets the broker has. That must not stop a later replay
+// from sending its own records with the same offsets.
 func TestReplaysDoNotShareOffsets(t *testing.T) {
 	b := newRefusingBroker(t, func(_ int, p *packet.Publish) reply { return puback(p, packet.NotAuthorized) })
 	log, s := sinktest.NewLog("s", 0).Fill(t, 1, 10), sink(t, b.config())

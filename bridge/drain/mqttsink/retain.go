@@ -8,25 +8,27 @@ import (
 	"cistern/bridge/record"
 )
 
-// retainRetry is the time after which the retain flag is tried again at a broker that seemed to reject it.
+// retainRetry is how long to wait before trying the retain flag again on a broker that seemed to reject it.
 const retainRetry = time.Hour
 
-// maxDenied bounds retainSupport.denied, which starts over when it is full.
+// maxDenied bounds retainSupport.denied, which is reset when it is full.
 const maxDenied = 1024
 
-// retainSupport learns whether a broker rejects retained messages without announcing that. It can't announce it with MQTT 3.1.1, or if
-// the reason is its policy, as at AWS IoT Core. So until the broker has accepted a retained message, a record that has failed is
-// sent without the flag. If the broker accepts it then, the flag stays off for retainRetry, and the status shows drain.NoRetain.
+// retainSupport detects a broker that rejects retained messages without announcing it. A broker can't
+// announce it with MQTT 3.1.1, or when the cause is a policy, as with AWS IoT Core. So until the broker has
+// accepted a retained message, a failed record is retried without the flag. If that succeeds, the flag stays
+// off for retainRetry, and the status shows drain.NoRetain.
 type retainSupport struct {
 	mu       sync.Mutex
 	isProven bool      // the broker has accepted a retained message
 	offUntil time.Time // zero while the flag is on
 
-	// denied has the topics on which the broker has denied a retained message for good. The value is true once the topic was tried without the flag.
+	// denied contains the topics on which the broker has permanently denied a retained message. The value is
+	// true once the topic has been tried without the flag.
 	denied map[string]bool
 }
 
-// mayRetain reports whether messages may have the retain flag now.
+// mayRetain reports whether messages may currently have the retain flag.
 func (c *conn) mayRetain(now time.Time) bool {
 	r := &c.sink.retain
 	r.mu.Lock()
@@ -34,7 +36,7 @@ func (c *conn) mayRetain(now time.Time) bool {
 	return c.sink.cfg.Retain && c.retains && !now.Before(r.offUntil)
 }
 
-// noteRetain updates retainSupport: the broker has accepted the retain flag, or has shown that it does not.
+// noteRetain records that the broker has accepted the retain flag, or has shown that it does not.
 func (s *Sink) noteRetain(isAccepted bool) {
 	r := &s.retain
 	r.mu.Lock()
@@ -49,7 +51,8 @@ func (s *Sink) noteRetain(isAccepted bool) {
 	}
 }
 
-// mayBeReason reports whether the retain flag may be why the broker has denied a message for good. The record then gets another try.
+// mayBeReason reports whether the retain flag may be why the broker permanently denied a message. If so, the
+// record is retried.
 func (r *retainSupport) mayBeReason(f *flight) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -66,7 +69,8 @@ func (r *retainSupport) mayBeReason(f *flight) bool {
 	return true
 }
 
-// shouldTryWithout reports whether a retained record is to be sent without the flag, to find out whether that helps.
+// shouldTryWithout reports whether a retained record should be sent without the flag, to find out whether
+// that helps.
 func (r *retainSupport) shouldTryWithout(f *flight) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -75,8 +79,8 @@ func (r *retainSupport) shouldTryWithout(f *flight) bool {
 	return hasFailed && !r.isProven
 }
 
-// shouldRetain reports whether the message of a record gets the retain flag, and sets f.triesWithoutRetain. It is called
-// right before the message is written.
+// shouldRetain reports whether a record's message gets the retain flag, and sets f.triesWithoutRetain. It is
+// called just before the message is written.
 func (p *publisher) shouldRetain(r *queuedRecord, f *flight) bool {
 	s := p.conn.sink
 	if !record.IsRetained(&r.Record) || record.IsCopy(&r.Record) || !p.conn.mayRetain(time.Now()) {
@@ -94,8 +98,9 @@ func (p *publisher) shouldRetain(r *queuedRecord, f *flight) bool {
 	return !f.triesWithoutRetain
 }
 
-// brokerMayBeNewer reports whether a value from the broker may have replaced that of a record on site. Such a value is never sent
-// back, so no later record would repair the broker's retained message. local and remote are the record's topics.
+// brokerMayBeNewer reports whether a value from the broker may have replaced the record's value locally. Such
+// a value is never sent back, so no later record would correct the broker's retained message. local and
+// remote are the record's topics.
 func (p *publisher) brokerMayBeNewer(r *queuedRecord, local, remote string) bool {
 	if back, rule := p.conn.sink.toLocal.Map(remote); rule == nil || back != local {
 		return false

@@ -19,10 +19,10 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// defaultWindow is the default of window in [uplink.mqtt].
+// defaultWindow is the default value of window in [uplink.mqtt].
 const defaultWindow = 4096
 
-// isThorough enables the cases that take long and seldom find a fault.
+// isThorough enables the slow cases that rarely find a bug.
 var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
 
 // skipUnless skips a case that is not among the quick ones, except in a thorough run.
@@ -45,7 +45,7 @@ var (
 	satellite = simLink{"satellite", 600 * time.Millisecond, 256_000 / 8}
 )
 
-// segment is a TCP segment in transit. One without bytes ends the connection.
+// segment is a TCP segment in transit. An empty segment closes the connection.
 type segment struct {
 	bytes   []byte
 	arrival time.Time
@@ -53,7 +53,7 @@ type segment struct {
 
 // simConn is one end of a connection over a simLink. Its buffer is larger than any test needs, so Write never blocks.
 type simConn struct {
-	net.Conn // nil: the other methods are not used
+	net.Conn // nil; the other methods are not used
 	link     simLink
 	in, out  chan segment
 	written  *atomic.Int64
@@ -61,7 +61,7 @@ type simConn struct {
 	unread   []byte
 
 	mu     sync.Mutex
-	idleAt time.Time // when the link has transmitted all that was written
+	idleAt time.Time // when the link will have transmitted everything written so far
 }
 
 func (c *simConn) transmit(b []byte) {
@@ -114,7 +114,7 @@ func (c *simConn) Close() error {
 func (c *simConn) SetReadDeadline(time.Time) error  { return nil }
 func (c *simConn) SetWriteDeadline(time.Time) error { return nil }
 
-// simulation is a gateway with default settings, a link and a broker, in virtual time.
+// simulation is a gateway with the default config, a link and a broker, running in virtual time.
 type simulation struct {
 	*broker
 	*sinktest.Gateway
@@ -126,7 +126,7 @@ type simulation struct {
 	down atomic.Bool  // new connections fail
 }
 
-// newSimulation returns a simulation whose broker announces limits, and accepts every message.
+// newSimulation returns a simulation whose broker announces the given limits and accepts every message.
 func newSimulation(t *testing.T, link simLink, limits map[packet.Property]uint32) *simulation {
 	s := &simulation{broker: &broker{t: t}, t: t, link: link}
 	s.connack = func(_ int, p *packet.Connect) reply { return connack(p.Version, packet.Success, limits) }
@@ -144,7 +144,7 @@ func (s *simulation) dial(context.Context, string, string) (net.Conn, error) {
 	return &simConn{link: s.link, in: down, out: up, written: &s.sent, closed: make(chan struct{})}, nil
 }
 
-// addLog adds a partition whose readings of 117 bytes take turns among some topics.
+// addLog adds a partition whose 117-byte readings rotate through the given number of topics.
 func (s *simulation) addLog(topics int64) *sinktest.Log {
 	l := sinktest.NewLog("s", int32(len(s.logs)))
 	l.Bytes = 117
@@ -166,13 +166,14 @@ func (s *simulation) start() {
 	s.Gateway = sinktest.Start(s.t, sink, setup, s.logs...)
 	s.t.Cleanup(func() {
 		s.Stop()
-		time.Sleep(time.Minute) // until the link is empty, and the broker's goroutines have ended
+		time.Sleep(time.Minute) // until the link is empty and the broker's goroutines have exited
 	})
 }
 
 func (s *simulation) uplink() drain.Uplink { return s.Drainer.Status().Uplink }
 
-// rateOver lets some time pass, and returns the messages per second that the broker has accepted in it.
+// rateOver waits for d and returns the rate, in messages per second, at which the broker accepted messages
+// meanwhile.
 func (s *simulation) rateOver(d time.Duration) float64 {
 	before := s.acceptedCount()
 	time.Sleep(d)
@@ -200,8 +201,9 @@ func (s *simulation) drainWithin(limit time.Duration) time.Duration {
 	return time.Since(began)
 }
 
-// audit checks the promises that hold after any failure: each record has arrived under its topic, the last copies are in
-// order, and the status admits to all repeated and reordered records. It returns their numbers.
+// audit checks the guarantees that hold after any failure: each record has arrived on its topic, the last
+// copies are in order, and the status accounts for all duplicated and reordered records. It returns those two
+// counts.
 func (s *simulation) audit() (repeated, reordered int64) {
 	s.t.Helper()
 	arrived := map[string][]string{} // by topic
@@ -221,7 +223,7 @@ func (s *simulation) audit() (repeated, reordered int64) {
 		}
 	}
 	for topic, positions := range index {
-		lastCopy := make([]int, len(positions)) // from 1
+		lastCopy := make([]int, len(positions)) // 1-based
 		missing := 0                            // the first position that has not arrived
 		for n, value := range arrived[topic] {
 			i, known := positions[value]

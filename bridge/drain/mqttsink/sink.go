@@ -23,60 +23,66 @@ import (
 
 // Limits of the sink.
 const (
-	// WindowBytesMax bounds the unacknowledged bytes. A larger message is sent alone.
+	// WindowBytesMax bounds the unacknowledged bytes. A larger message is sent on its own.
 	WindowBytesMax = 4 << 20
-	// ConnectTimeout bounds dialing with TLS, and the wait for CONNACK.
+	// ConnectTimeout bounds dialing, including the TLS handshake, and the wait for CONNACK.
 	ConnectTimeout = 15 * time.Second
-	// KeepAlive is the default MQTT keep alive. A broker disconnects a client that sends no complete packet for
-	// one and a half times that. On a slow uplink a large record takes minutes.
+	// KeepAlive is the default MQTT keep alive. A broker disconnects a client that has not sent a complete
+	// packet for one and a half times this long, and on a slow uplink a large record takes minutes to send.
 	KeepAlive = 10 * time.Minute
-	// PingInterval is the time without a packet from the broker after which the sink sends PINGREQ.
+	// PingInterval is how long the sink goes without a packet from the broker before it sends a PINGREQ.
 	PingInterval = time.Minute
-	// AnswerTimeout is the time without an answer after which the connection is closed. On a slow uplink
-	// it is longer: see conn.checkSilence.
+	// AnswerTimeout is how long the sink waits for a response before it closes the connection. It waits
+	// longer on a slow uplink; see conn.checkSilence.
 	AnswerTimeout = 30 * time.Second
-	// DropTimeout is the time, beyond two round trips, after which a message counts as dropped if the broker is known to
-	// have read it and has not responded. The connection is then closed: MQTT 5 allows no resend on the same one.
+	// DropTimeout is how long, beyond two round trips, a message that the broker is known to have read may go
+	// without a response before it counts as dropped. The connection is then closed, because MQTT 5 does not
+	// allow resending on the same connection (section 4.4).
 	DropTimeout = 3 * time.Second
-	// closeTimeout is the time for the broker to close the connection after DISCONNECT.
+	// closeTimeout is how long the broker gets to close the connection after DISCONNECT.
 	closeTimeout = time.Second
 )
 
-// Config names the broker. agent/config has checked its values.
+// Config configures a [Sink] and its connection to the broker. The values must have been validated, as
+// agent/config does.
 type Config struct {
-	URL      string // mqtt://host[:1883], or with TLS mqtts://host[:8883]
-	ClientID string // unique, and always the same for this gateway
+	URL      string // mqtt://host[:1883], or mqtts://host[:8883] for TLS
+	ClientID string // must be unique and stable for this gateway
 	User     string
-	Password func() string      // called for each connection; nil: none
+	Password func() string      // called for each connection; may be nil
 	TLS      func() *tls.Config // called for each connection; no TLS if it is nil or returns nil
 	ALPN     string             // see client.Config
-	Site     string             // part of the ids of records
-	Prefix   string             // of all topics
-	Space    string             // replaces each space in the topic of a record; empty: spaces stay
+	Site     string             // used in record IDs
+	Prefix   string             // prepended to every topic
+	Space    string             // replaces each space in a record's topic; if empty, spaces are kept
 	QoS      byte               // 1 or 2
-	Window   int                // messages that may be unacknowledged, up to 65535
+	Window   int                // maximum number of unacknowledged messages, up to 65535
 
 	FallbackURLs []string        // see client.Config
 	StateTopic   string          // see client.Session
-	KeepAlive    time.Duration   // 0 for the constant KeepAlive
-	Protocol     client.Protocol // "" for client.Auto
+	KeepAlive    time.Duration   // defaults to the KeepAlive constant
+	Protocol     client.Protocol // defaults to client.Auto
 
-	// Retain sets the retain flag of messages that were published with it. IsCurrent must then be set. It reports whether a payload is
-	// the retained message of a topic on site now; an empty one stands for none. Records that are out of order keep the flag only then.
+	// Retain preserves the retain flag of messages that were published with it, and requires IsCurrent.
+	// IsCurrent reports whether a payload is the current local retained message of a topic, where an empty
+	// payload means that there is none. Records that may be out of order keep the flag only if it returns
+	// true.
 	Retain    bool
 	IsCurrent func(topic string, payload []byte) bool
 
-	// Topics makes the sink a bridge: see "Bridges" in the package's documentation. The remote prefixes include Prefix.
+	// Topics makes the sink a bridge; see "Bridges" in the package documentation. The remote prefixes include
+	// Prefix.
 	Topics topicmap.Rules
-	Role   func() Role // of a bridge; nil: the zero Role. It must not block
-	// Restorable yields the retained messages on site that a bridge publishes on each new connection: those whose records are drained.
-	// It may be nil.
+	Role   func() Role // the gateway's role in a bridge; must not block; nil means the zero Role
+	// Restorable yields the local retained messages that a bridge publishes on each new connection, namely
+	// those whose records have been drained. It may be nil.
 	Restorable iter.Seq[*record.Message]
 
-	// LogEnd returns the offset behind the last record of a partition. It must be set if a topic is bridged both ways.
+	// LogEnd returns the offset just past the last record of a partition. It is required if any topic is
+	// bridged in both directions.
 	LogEnd func(metadata.PartitionID) int64
 
-	Origin record.Origin // marks the messages; nil: they have no mark
+	Origin record.Origin // marks the messages; if nil, they are not marked
 
 	Dial   client.Dialer
 	Logger *slog.Logger
@@ -84,14 +90,14 @@ type Config struct {
 
 // Sink is the drain.Sink for an MQTT broker.
 type Sink struct {
-	Backoff retry.Backoff // between connections
+	Backoff retry.Backoff // backoff between connection attempts
 
 	cfg          Config
-	broker       client.Config // the settings at the start
+	broker       client.Config // the client config at startup
 	toRemote     topicmap.Mapper
 	toLocal      topicmap.Mapper
 	retain       retainSupport
-	isRestoring  bool // a connection has ended during restoreRetained; only Run uses it
+	isRestoring  bool // a connection closed during restoreRetained; only used by Run
 	uplink       drain.UplinkState[*conn]
 	suspects     suspects
 	throttle     throttle
@@ -103,11 +109,11 @@ type Sink struct {
 	posts        *posts
 	fallbacks    drain.Fallbacks
 	places       places
-	queues       sync.WaitGroup                                               // their goroutines
-	timing       struct{ connect, answer, drop, ping, suspect time.Duration } // tests set other values
+	queues       sync.WaitGroup                                               // the queues' goroutines
+	timing       struct{ connect, answer, drop, ping, suspect time.Duration } // overridden in tests
 }
 
-// New returns a sink. It connects when Run is called.
+// New returns a sink, which connects when Run is called. It returns an error if cfg.URL is invalid.
 func New(cfg Config) (*Sink, error) {
 	s := &Sink{Backoff: retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
 	s.toRemote, s.toLocal = cfg.Topics.ToRemote(), cfg.Topics.ToLocal()
@@ -124,7 +130,7 @@ func New(cfg Config) (*Sink, error) {
 	return s, nil
 }
 
-// settings returns the settings of a new connection, with the present password and certificates.
+// settings returns the client config for a new connection, with the current password and certificates.
 func (s *Sink) settings() (client.Config, error) {
 	c := client.Config{ClientID: s.cfg.ClientID, User: s.cfg.User, Dial: s.cfg.Dial, Timeout: s.timing.connect, ALPN: s.cfg.ALPN, Fallbacks: s.cfg.FallbackURLs}
 	if s.cfg.Password != nil {
@@ -137,15 +143,15 @@ func (s *Sink) settings() (client.Config, error) {
 	return c, err
 }
 
-// Explanations of the mode at_least_once in the status, by MQTT version.
+// The explanations that the status gives for at_least_once mode, by MQTT version.
 const (
 	whyV5     = "MQTT allows repeated messages; they have the same cistern.id"
 	whyBridge = "MQTT allows repeated messages, and a bridge does not mark them"
 	whyV311   = "the broker supports only MQTT 3.1.1, which does not mark repeated messages"
 )
 
-// Run keeps a connection until ctx ends. A connection that lasted longer than the longest back-off
-// resets the back-off.
+// Run maintains a connection until ctx is canceled, and then returns nil. The backoff is reset after a
+// connection that lasted longer than the maximum backoff.
 func (s *Sink) Run(ctx context.Context) error {
 	s.posts.start(ctx)
 	defer s.posts.stop()
@@ -165,7 +171,7 @@ func (s *Sink) Run(ctx context.Context) error {
 	return nil
 }
 
-// stayConnected connects in a role, and again after each failure, until ctx ends.
+// stayConnected connects in the given role and reconnects after each failure, until ctx is canceled.
 func (s *Sink) stayConnected(ctx context.Context, role Role) {
 	s.uplink.Become(drain.UplinkConnecting, nil)
 	s.Backoff.Reset()
@@ -190,10 +196,10 @@ func (s *Sink) stayConnected(ctx context.Context, role Role) {
 	}
 }
 
-// RetryNow ends a back-off.
+// RetryNow cuts the current backoff short.
 func (s *Sink) RetryNow() { s.uplink.RetryNow() }
 
-// connect connects and waits until the connection ends. It returns the reason.
+// connect opens a connection, blocks until it closes, and returns the reason.
 func (s *Sink) connect(ctx context.Context, role Role) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
@@ -223,12 +229,12 @@ func (s *Sink) connect(ctx context.Context, role Role) error {
 	running.Wait()
 	c.net.Close()
 	if c.hasRefused() {
-		s.uplink.RetryNow() // connect without a back-off: the broker works
+		s.uplink.RetryNow() // the broker is working, so reconnect without a backoff
 	}
 	return err
 }
 
-// setUp gives a connection to the flows.
+// setUp makes a connection available to the flows.
 func (s *Sink) setUp(c *conn) {
 	s.uplink.Up(c, func(u *drain.Uplink) {
 		u.ClusterID, u.ModeWhy = s.broker.Address, whyV5
@@ -240,8 +246,8 @@ func (s *Sink) setUp(c *conn) {
 	}, "broker", s.broker.Address, "client_id", c.clientID, "mqtt", c.version)
 }
 
-// Open waits for a connection, and returns the sender of a flow. The flow continues at its cursor, since an MQTT
-// broker does not report which records it has.
+// Open waits for a connection and returns the sender for a flow. The flow resumes from its cursor, because an
+// MQTT broker can't report which records it has. Errors come from ctx or from opening.Locate.
 func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
 	conn, err := s.uplink.Await(ctx)
 	if err != nil {
@@ -270,7 +276,7 @@ func (s *Sink) Uplink() drain.Uplink {
 	u := s.uplink.Status()
 	u.Awaited, u.Fallbacks = s.awaited(), s.fallbacks.List()
 	if u.ModeWhy == whyV311 {
-		u.Drops = "it supports only MQTT 3.1.1, in which a broker also confirms records that it denies: these are lost, and the gateway can't detect it"
+		u.Drops = "it supports only MQTT 3.1.1, in which a broker also acknowledges records that it denies: these are lost, and the gateway can't detect it"
 	} else {
 		u.Drops = s.unsubscribed.String()
 	}
@@ -279,7 +285,7 @@ func (s *Sink) Uplink() drain.Uplink {
 	return u
 }
 
-// bottleneck returns drain.Uplink.Bottleneck.
+// bottleneck returns the text for drain.Uplink.Bottleneck.
 func (s *Sink) bottleneck(now time.Time) string {
 	if text, paced := s.throttle.bottleneck(now); paced {
 		return text
@@ -295,15 +301,15 @@ func (s *Sink) bottleneck(now time.Time) string {
 	return fmt.Sprintf("the broker allows only %s in flight (Receive Maximum); raise that limit, which is max_inflight_messages in mosquitto.conf", messages)
 }
 
-// Bounds of the batches that the drain makes for this sink, in bytes.
+// Bounds on the size of the batches that the drain builds for this sink, in bytes.
 const (
 	minBatchBytes = 4 << 10
-	maxBatchBytes = 32 << 10 // windowBatches of them have more readings than the default Config.Window
+	maxBatchBytes = 32 << 10 // windowBatches of these hold more readings than the default Config.Window
 )
 
-// batchBytes returns the size of a batch of sensor readings that the broker accepts in about half a second. While all goes
-// well, the cursor moves only between batches: with larger ones, the status would show no progress, and a crash would repeat
-// more records.
+// batchBytes returns the size of a batch of sensor readings that the broker accepts in about half a second.
+// In normal operation the cursor only advances between batches, so with larger batches the status would show
+// no progress, and a crash would cause more duplicates.
 func (s *Sink) batchBytes() int {
 	const typicalRecordBytes = 200
 	c := s.latest.Load()
@@ -314,14 +320,15 @@ func (s *Sink) batchBytes() int {
 	return min(max(minBatchBytes, typicalRecordBytes*records), maxBatchBytes)
 }
 
-// unsubscribedTime is how long the status shows that records had no subscriber, after the last such record.
+// unsubscribedTime is how long the status keeps reporting records without a subscriber after the last such
+// record.
 const unsubscribedTime = 10 * time.Minute
 
-// unsubscribed counts the records that the broker has confirmed although their topic had no subscriber.
+// unsubscribed counts the records that the broker acknowledged even though their topic had no subscriber.
 type unsubscribed struct {
 	mu     sync.Mutex
 	count  int64
-	topic  string // of the latest record
+	topic  string // topic of the most recent record
 	latest time.Time
 }
 
@@ -332,7 +339,7 @@ func (u *unsubscribed) add(topic string) {
 	u.topic, u.latest = topic, time.Now()
 }
 
-// String returns the count for the status, or "" if there was no such record lately.
+// String describes the count for the status, or returns "" if there has been no such record recently.
 func (u *unsubscribed) String() string {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -11,22 +11,23 @@ import (
 )
 
 const (
-	// A record counts as refused after PoisonFailures failures, over at least PoisonTime, if the broker has
-	// taken another record between any two of them. After TroubleTime it counts as refused in any case: the
-	// other records may fail for the same reason.
+	// A record counts as rejected after PoisonFailures failures over at least PoisonTime, provided that the
+	// broker accepted another record between each two of them. After TroubleTime it counts as rejected
+	// regardless, since the other records may be failing for the same reason.
 	PoisonFailures = 6
 	PoisonTime     = 30 * time.Second
 	TroubleTime    = 4 * time.Hour
-	// suspectPause is the pause before a suspect is sent again. Other flows send their records first.
+	// suspectPause is the delay before a suspect is resent, which lets other flows send their records first.
 	suspectPause = 2 * time.Second
-	// suspectTime is the time after its last failure until a suspect is forgotten.
+	// suspectTime is how long a suspect is remembered after its last failure.
 	suspectTime = time.Hour
 	// suspectsMax is the maximum number of suspects.
 	suspectsMax = 256
 )
 
-// suspects are records that may be the reason for failures of a connection: the broker closes it, does not answer,
-// or gives an answer with an unclear meaning. They are kept when the connection ends. See "Refused records" in doc.go.
+// suspects tracks the records that may be causing a connection to fail, whether the broker closes it, does
+// not respond, or returns an ambiguous reason code. They are remembered across connections. See "Rejected
+// records" in the package documentation.
 type suspects struct {
 	minTime time.Duration // PoisonTime, or less in tests
 
@@ -34,38 +35,38 @@ type suspects struct {
 	all []*suspect // oldest first
 }
 
-// suspect is a range of records that were unanswered when a connection ended. One of them may be the reason.
+// suspect is a range of records that were in flight when a connection closed. One of them may be the cause.
 type suspect struct {
 	partition   metadata.PartitionID
 	first, last int64
-	alone       bool      // each record has to be sent alone
-	latest      time.Time // when a connection ended last
+	alone       bool      // each record must be sent on its own
+	latest      time.Time // when a connection last closed
 
-	offset      int64     // the record that was sent alone and failed; valid if failures > 0
-	failures    int       // number of failures of this record, each after the broker had taken another one
-	since       time.Time // of the first failure
-	cause       error     // of the last failure
-	othersTaken bool      // the broker has taken another record since the last failure
-	proven      bool      // this record is the reason
+	offset      int64     // the record that failed when sent on its own; valid if failures > 0
+	failures    int       // failures of this record, counting only those after the broker had accepted another record
+	since       time.Time // time of the first failure
+	cause       error     // the most recent failure
+	othersTaken bool      // the broker has accepted another record since the last failure
+	proven      bool      // this record is known to be the cause
 
-	held         bool  // this record is not sent now: a later one is sent first, as a probe
+	held         bool  // this record is held back while a later one is sent as a probe
 	probed       int64 // offset of the last probe
 	probedBefore int64 // value of probed the last time that this record was held
 }
 
-// sendMode is the way in which a record is sent.
+// sendMode determines how a record is sent.
 type sendMode uint8
 
 const (
 	together sendMode = iota // with other records in flight
-	alone                    // no other record is in flight
-	delayed                  // alone, after suspectPause
-	held                     // not sent now, but after a probe
-	probe                    // alone, before the held record: shows whether the broker takes any record
-	omitted                  // not sent: see publisher.message
+	alone                    // with no other record in flight
+	delayed                  // on its own, after suspectPause
+	held                     // held back until after a probe
+	probe                    // on its own, ahead of the held record, to see whether the broker accepts any record
+	omitted                  // not sent; see publisher.message
 )
 
-// find returns the suspect that has a record, or nil. The caller holds s.mu.
+// find returns the suspect that contains a record, or nil. The caller must hold s.mu.
 func (s *suspects) find(p metadata.PartitionID, offset int64) *suspect {
 	for _, u := range s.all {
 		if u.partition == p && u.first <= offset && offset <= u.last {
@@ -88,7 +89,7 @@ func (s *suspects) mode(p metadata.PartitionID, offset int64) (m sendMode, cause
 		u.held = false
 		return delayed, nil
 	default:
-		if u.probed == u.probedBefore { // all later records were probes already: begin again with the first one
+		if u.probed == u.probedBefore { // every later record has already served as a probe, so start over with the first
 			u.probed = offset
 		}
 		u.held, u.probedBefore = true, u.probed
@@ -96,8 +97,8 @@ func (s *suspects) mode(p metadata.PartitionID, offset int64) (m sendMode, cause
 	}
 }
 
-// modeBehind returns how to send the record at offset, while the record at first is held. The mode is probe, unless the
-// record was a probe before.
+// modeBehind returns how to send the record at offset while the record at first is held back. The record is
+// sent as a probe unless it has already served as one.
 func (s *suspects) modeBehind(p metadata.PartitionID, first, offset int64) (m sendMode, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,7 +113,8 @@ func (s *suspects) modeBehind(p metadata.PartitionID, first, offset int64) (m se
 	}
 }
 
-// arrived updates the suspects after the broker has taken a record. inOrder is false if a record before it has failed.
+// arrived updates the suspects after the broker has accepted a record. inOrder is false if an earlier record
+// has failed.
 func (s *suspects) arrived(p metadata.PartitionID, offset int64, inOrder bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -120,7 +122,7 @@ func (s *suspects) arrived(p metadata.PartitionID, offset int64, inOrder bool) {
 		u.othersTaken = true
 		if inOrder && u.partition == p && u.first <= offset && offset <= u.last {
 			u.first, u.failures = offset+1, 0
-			if !u.alone { // the flow is not stuck. If a later record is the reason, it will be.
+			if !u.alone { // the flow is not stuck; if a later record is the cause, it will get stuck there
 				u.first = u.last + 1
 			}
 		}
@@ -128,15 +130,16 @@ func (s *suspects) arrived(p metadata.PartitionID, offset int64, inOrder bool) {
 	s.all = slices.DeleteFunc(s.all, func(u *suspect) bool { return u.first > u.last })
 }
 
-// add adds the records that were unanswered when a connection ended. If sure is set, or one of them was added before,
-// each is sent alone from then on. That is slow, so it applies to one minWindow of them at a time.
+// add adds the records that were in flight when a connection closed. If certain is set, or one of them was
+// already a suspect, each is sent on its own from then on. That is slow, so it applies to at most minWindow
+// records at a time.
 func (s *suspects) add(p metadata.PartitionID, first, last int64, sure bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.addLocked(p, first, min(last, first+minWindow-1), sure)
 }
 
-// addLocked implements add, and returns the suspect. The caller holds s.mu.
+// addLocked implements add and returns the suspect. The caller must hold s.mu.
 func (s *suspects) addLocked(p metadata.PartitionID, first, last int64, sure bool) *suspect {
 	u := s.find(p, first)
 	if u == nil {
@@ -153,9 +156,9 @@ func (s *suspects) addLocked(p metadata.PartitionID, first, last int64, sure boo
 	return u
 }
 
-// addFailure counts a failure of a record that was sent alone. cause does not show whether the broker will ever take
-// the record. addFailure returns cause, or a *drain.Error of kind Refused if the record is proven to be the
-// reason.
+// addFailure counts a failure of a record that was sent on its own, where cause does not reveal whether the
+// broker will ever accept the record. It returns cause, or a *drain.Error of kind drain.Refused once the
+// record is proven to be at fault.
 func (s *suspects) addFailure(p metadata.PartitionID, offset int64, reason string, cause error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -15,8 +15,8 @@ var (
 	otherPartition = metadata.PartitionID{Stream: "s", Partition: 1}
 )
 
-// A record that fails alone counts as refused after PoisonFailures and PoisonTime, if the broker takes other records in
-// between. If the broker takes no record, it counts as refused only after TroubleTime.
+// A record that fails on its own counts as rejected after PoisonFailures and PoisonTime, if the broker
+// accepts other records in between. If the broker accepts none, it only counts as rejected after TroubleTime.
 func TestRefusedAfterFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := suspects{minTime: PoisonTime}
@@ -31,42 +31,42 @@ func TestRefusedAfterFailures(t *testing.T) {
 				between()
 			}
 			if !addFailure(offset) {
-				t.Error("drain sent the refused record again: it does not count as refused any more")
+				t.Error("the record no longer counts as rejected after the drain resent it")
 			}
 			return time.Since(began)
 		}
 		for i := range int64(3 * PoisonFailures) {
 			s.arrived(otherPartition, i, true)
 			if addFailure(i) {
-				t.Errorf("record %d counts as refused after one failure", i)
+				t.Errorf("record %d counts as rejected after one failure", i)
 			}
 		}
 		for range 3 {
 			for range PoisonFailures - 1 {
 				s.arrived(otherPartition, 1, true)
 				if addFailure(100) {
-					t.Errorf("the record counts as refused after fewer than %d failures", PoisonFailures)
+					t.Errorf("the record counts as rejected after fewer than %d failures", PoisonFailures)
 				}
 			}
 			s.arrived(partition, 100, true)
 		}
 		s.arrived(otherPartition, 1, true)
 		if after := refusedAfter(200, func() {}); after < TroubleTime {
-			t.Errorf("the broker took no record: refused after %s, want at least %s", after, TroubleTime)
+			t.Errorf("the broker accepted no record: rejected after %s, want at least %s", after, TroubleTime)
 		}
 		if after := refusedAfter(201, func() { s.arrived(partition, 202, false) }); after < PoisonTime || after > 2*PoisonTime+20*time.Second {
-			t.Errorf("the broker took other records: refused after %s, want about %s", after, PoisonTime)
+			t.Errorf("the broker accepted other records: rejected after %s, want about %s", after, PoisonTime)
 		}
 	})
 }
 
-// Records that were unanswered at the end of two successive connections are sent alone until all have arrived. Records of
-// other flows and later records are sent together.
+// Records that were in flight when two consecutive connections closed are sent one at a time until all have
+// arrived. Records of other flows, and later records, are still pipelined.
 func TestSuspects(t *testing.T) {
 	var s suspects
 	s.add(partition, 10, 20, false)
 	if got, _ := s.mode(partition, 10); got != together {
-		t.Errorf("after the end of one connection: got mode %d, want %d", got, together)
+		t.Errorf("after one connection closed: got mode %d, want %d", got, together)
 	}
 	s.add(partition, 13, 25, false)
 	s.add(otherPartition, 0, 9, true)
@@ -93,8 +93,8 @@ func TestSuspects(t *testing.T) {
 	}
 }
 
-// After each failure of the suspect, a later record is sent first, as a probe. Each probe is another record, until the
-// broker takes one.
+// After each failure of the suspect, a later record is sent first as a probe. Each probe uses a different
+// record, until the broker accepts one.
 func TestProbe(t *testing.T) {
 	var s suspects
 	expect := func(offsets int64, want ...sendMode) {

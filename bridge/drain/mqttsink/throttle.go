@@ -10,41 +10,45 @@ import (
 )
 
 const (
-	// throttlePause is the time without messages after which a broker's limit per second has recovered.
+	// throttlePause is how long a broker's per-second limit takes to recover when no messages are sent.
 	throttlePause = time.Second
 	// minLimit is the lowest estimate of a limit, in messages per second.
 	minLimit = 1
-	// headroom is the share of the estimated limit that is used between probes.
+	// headroom is the fraction of the estimated limit that is used between probes.
 	headroom = 0.95
 
-	// A probe begins after minHold. That time doubles, up to maxHold, with each probe that finds the same limit.
+	// A probe starts after minHold. That time doubles, up to maxHold, with each probe that finds the same
+	// limit.
 	minHold = 5 * time.Second
 	maxHold = time.Minute
-	// probeDoubling is the time in which a probe doubles the rate. After twice that time, the rate is 16 times as high.
+	// probeDoubling is how long a probe takes to double the rate. After twice that time, the rate is 16 times
+	// as high.
 	probeDoubling = 6 * time.Second
-	// probeOvershoot is the multiple of its limit that a probe reaches before a broker notices, if the broker allows a burst of
-	// one second's messages.
+	// probeOvershoot is the multiple of the limit that a probe reaches before the broker notices, assuming
+	// that the broker allows a burst of one second's worth of messages.
 	probeOvershoot = 1.65
-	// Pacing ends when a probe has lasted minProbe. That time doubles, up to maxProbe, each time the broker throttles again
-	// within maxProbe: on a slow link, bursts may be too slow to reach its limit.
+	// Pacing stops once a probe has lasted minProbe. That time doubles, up to maxProbe, whenever the broker
+	// throttles again within maxProbe, because on a slow link the bursts may be too slow to reach its limit.
 	minProbe = 20 * time.Second
 	maxProbe = 30 * time.Minute
 
-	// soon is the time within which a broker throttles a sender that is well above its limit.
+	// soon is how quickly a broker throttles a sender that is well above its limit.
 	soon = 15 * time.Second
-	// minEvidence is the number of messages that a connection must have delivered before its end suggests a rate limit.
+	// minEvidence is how many messages a connection must have delivered before its closing suggests a rate
+	// limit.
 	minEvidence = 3
 )
 
-// throttle estimates the rate limit of a broker, and paces messages to stay below it. It outlives connections. Until the
-// broker throttles, it delays nothing.
+// throttle estimates a broker's rate limit and paces messages to stay below it. It outlives individual
+// connections, and delays nothing until the broker starts throttling.
 //
 // # Bursts
 //
-// If a broker rejects a message and accepts the next, which was already in flight, they arrive out of order, and the
-// second one is repeated. So a paced connection sends in bursts, and begins the next one only when every message of the
-// last has its response. A burst arrives too quickly for the broker's allowance to refill meanwhile. The broker therefore
-// accepts its beginning and rejects the rest, which keeps the order.
+// If a broker rejects a message and accepts the next one, which was already in flight, they arrive out of
+// order and the second is duplicated. A paced connection therefore sends in bursts, and only starts a burst
+// once every message of the previous one has its response. A burst arrives too quickly for the broker's
+// allowance to refill in the meantime, so the broker accepts a prefix of it and rejects the rest, which
+// preserves the order.
 //
 // # The rate
 //
@@ -52,47 +56,49 @@ const (
 //	                        ▲   │                     │
 //	                        └───┴──────throttled──────┘
 //
-// While holding, the rate is just below the estimate. A probe raises it, slowly at first, to see whether the limit is still
-// there. Only time with a backlog counts toward hold and probe, since a trickle shows nothing about a limit.
+// While holding, the rate stays just below the estimate. A probe raises it, slowly at first, to see whether
+// the limit still applies. Only time spent with a backlog counts toward the hold and probe durations, since a
+// trickle reveals nothing about a limit.
 //
 // # Signals
 //
-// A broker says that it throttles (rejected), leaves messages unacknowledged (dropped), or closes the connection (closed).
-// The last two may also be due to one bad record or to a bad link. An estimate that rests on them alone is withdrawn when
-// it turns out to be wrong.
+// A broker may say that it is throttling (rejected), leave messages unacknowledged (dropped), or close the
+// connection (closed). The last two can also be caused by a single bad record or a bad link, so an estimate
+// that is based only on them is abandoned if it turns out to be wrong.
 type throttle struct {
 	pause    time.Duration // throttlePause, or less in tests
-	minLimit float64       // the constant, or more in tests
+	minLimit float64       // the minLimit constant, or more in tests
 
 	mu      sync.Mutex
 	recent  recentCount // acknowledged messages
 	lastAck time.Time
 
-	limit    float64       // messages per second; 0: unpaced
-	explicit bool          // the broker has said that it throttles
-	fallback float64       // the previous limit, which lasted a whole hold, while a higher one is tried; 0: none
-	settled  bool          // a higher limit was tried, and was too high
-	hold     time.Duration // of busy until a probe begins
-	probe    time.Duration // of busy after that until pacing ends
+	limit    float64       // messages per second, or 0 if unpaced
+	explicit bool          // the broker has said that it is throttling
+	fallback float64       // while a higher limit is being tried, the previous one, which lasted a full hold; otherwise 0
+	settled  bool          // a higher limit was tried and turned out to be too high
+	hold     time.Duration // busy time until a probe starts
+	probe    time.Duration // further busy time until pacing stops
 
-	throttledAt time.Time // of the last signal
+	throttledAt time.Time // time of the last signal
 	pausedUntil time.Time
-	resumed     bool          // a burst has begun since then
-	acked       int64         // messages acknowledged since that burst began
-	firstAck    time.Time     // of the first of them
-	busy        time.Duration // time since then in which more messages were waiting than a burst could take
+	resumed     bool          // a burst has started since the pause
+	acked       int64         // messages acknowledged since that burst started
+	firstAck    time.Time     // when the first of them was acknowledged
+	busy        time.Duration // time since then during which more messages were waiting than a burst could carry
 
-	// No rate.Limiter: its capacity is a whole number, this one is a fraction that follows the round trip. And a pause resets the tokens.
-	tokens   float64   // messages that the current burst may still take
+	// rate.Limiter does not fit here: its capacity is an integer, whereas this one is a fraction that follows
+	// the round-trip time. A pause also resets the tokens.
+	tokens   float64   // messages that may still be added to the current burst
 	filledAt time.Time // when tokens was last refilled
-	fullAt   time.Time // when a burst last had no room for a message
+	fullAt   time.Time // when a burst was last too full for a message
 
-	closedAt    time.Time // of the last call of closed that suggested a limit
+	closedAt    time.Time // time of the last call to closed that suggested a limit
 	closedAfter int64     // messages that this connection had delivered
 }
 
-// beginBurst takes a token for the first message of a burst. If there is none, it returns the time until there is one.
-// rtt is the duration of the last burst.
+// beginBurst takes a token for the first message of a burst. If none is available, it returns how long to
+// wait for one. rtt is the duration of the previous burst.
 func (t *throttle) beginBurst(now time.Time, rtt time.Duration) (delay time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -110,14 +116,14 @@ func (t *throttle) beginBurst(now time.Time, rtt time.Duration) (delay time.Dura
 		t.busy += min(elapsed, recentSpan)
 	}
 	if now.Sub(t.fullAt) > soon && float64(t.recent.within(time.Second, now)) < t.limit {
-		t.busy = 0 // the next backlog does not begin in the middle of a probe
+		t.busy = 0 // so that the next backlog does not start in the middle of a probe
 	}
 	if t.busy >= t.hold+t.probe {
 		t.limit = 0
 		return 0
 	}
 
-	// Tokens are saved up for little more than a round trip, since the broker's burst allowance may be small.
+	// Tokens accumulate for little more than a round trip, because the broker's burst allowance may be small.
 	rate, saved := t.rate(), min(rtt*3/2+20*time.Millisecond, time.Second)
 	t.tokens = min(t.tokens+rate*elapsed.Seconds(), 1+rate*saved.Seconds())
 	t.filledAt = now
@@ -129,8 +135,8 @@ func (t *throttle) beginBurst(now time.Time, rtt time.Duration) (delay time.Dura
 	return 0
 }
 
-// extendBurst reports whether a message may follow others that are in flight, and takes its token. open reports whether
-// all of them still wait for their responses, and hasRoom whether the window has room for the message.
+// extendBurst reports whether a message may follow the ones in flight, and if so takes its token. open is
+// true if none of them has received a response yet, and hasRoom is true if the message fits in the window.
 func (t *throttle) extendBurst(now time.Time, open, hasRoom bool) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -147,7 +153,7 @@ func (t *throttle) extendBurst(now time.Time, open, hasRoom bool) bool {
 	return true
 }
 
-// rate returns the messages per second that may be sent now. The caller holds t.mu.
+// rate returns the current sending rate in messages per second. The caller must hold t.mu.
 func (t *throttle) rate() float64 {
 	x := min(max(0, t.busy-t.hold), minProbe).Seconds() / probeDoubling.Seconds()
 	return headroom * t.limit * math.Exp2(x*x)
@@ -160,10 +166,10 @@ func (t *throttle) isPacing() bool {
 	return t.limit > 0
 }
 
-// isProbing reports whether the rate is above the estimate. The caller holds t.mu.
+// isProbing reports whether the rate is above the estimate. The caller must hold t.mu.
 func (t *throttle) isProbing() bool { return t.limit > 0 && t.rate() > t.limit }
 
-// acknowledge notes that the broker has accepted a message.
+// acknowledge records that the broker has accepted a message.
 func (t *throttle) acknowledge(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -175,7 +181,7 @@ func (t *throttle) acknowledge(now time.Time) {
 	t.acked++
 }
 
-// rejected notes that the broker has named its rate limit or quota as the reason for a failure.
+// rejected records that the broker gave its rate limit or quota as the reason for a failure.
 func (t *throttle) rejected(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -183,19 +189,20 @@ func (t *throttle) rejected(now time.Time) {
 	t.explicit = true
 }
 
-// dropped notes that the broker has acknowledged some messages of a connection, and ignored others.
+// dropped records that the broker acknowledged some messages on a connection and ignored others.
 func (t *throttle) dropped(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.slowDown(now)
-	t.pausedUntil = now // the wait for the responses was the pause
+	t.pausedUntil = now // waiting for the responses already served as the pause
 }
 
-// closed notes that the broker, or the network, has closed a connection without a reason while messages were in
-// flight. The connection had lasted for age, and delivered acked messages.
+// closed records that the broker or the network closed a connection without a reason while messages were in
+// flight. The connection had lasted for age and delivered acked messages.
 //
-// Once is chance, so pacing begins after the second time. A rate limit lets a slower connection deliver more messages
-// before it ends. A bad link does not, and then pacing ends again.
+// One such close may be a coincidence, so pacing only starts after the second. Under a rate limit, a slower
+// connection delivers more messages before it is closed. On a bad link it does not, and pacing is turned off
+// again.
 func (t *throttle) closed(now time.Time, age time.Duration, acked int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -221,7 +228,8 @@ func (t *throttle) closed(now time.Time, age time.Duration, acked int64) {
 	}
 }
 
-// blameRecord notes a failure that no rate limit explains. Earlier drops and closes probably had the same cause.
+// blameRecord records a failure that no rate limit can explain. Earlier drops and closes probably had the
+// same cause.
 func (t *throttle) blameRecord() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -230,7 +238,8 @@ func (t *throttle) blameRecord() {
 	}
 }
 
-// slowDown corrects the estimate after the broker has throttled, and begins a pause. The caller holds t.mu.
+// slowDown corrects the estimate after the broker has throttled, and starts a pause. The caller must hold
+// t.mu.
 func (t *throttle) slowDown(now time.Time) {
 	peak := float64(t.recent.within(time.Second, t.lastAck))
 	switch {
@@ -243,14 +252,14 @@ func (t *throttle) slowDown(now time.Time) {
 		t.startAt(peak)
 		t.explicit = false
 	case !t.resumed:
-		return // the message was in flight with the one that began the pause
+		return // the message was in flight together with the one that started the pause
 	case t.acked == 0:
-		// The broker accepts nothing at any rate.
+		// The broker accepts nothing, regardless of the rate.
 	case !t.isProbing() && t.fallback > 0:
 		t.limit, t.fallback, t.settled = t.fallback, 0, true
 	case !t.isProbing():
 		t.limit = t.rate()
-		// The broker has accepted all that it could, including the allowance that it saved up in the pause.
+		// The broker accepted as much as it could, including the allowance that built up during the pause.
 		if sending := t.lastAck.Sub(t.firstAck); sending < soon {
 			t.limit = min(t.limit, float64(t.acked)/(sending+throttlePause).Seconds())
 		}
@@ -267,12 +276,14 @@ func (t *throttle) slowDown(now time.Time) {
 	t.resumed, t.busy, t.tokens = false, 0, 0
 }
 
-// startAt replaces the estimate by a peak rate, which may include the broker's burst allowance. The caller holds t.mu.
+// startAt resets the estimate to a peak rate, which may include the broker's burst allowance. The caller must
+// hold t.mu.
 func (t *throttle) startAt(peak float64) {
 	t.limit, t.hold, t.fallback, t.settled = peak, minHold, 0, false
 }
 
-// bottleneck returns a sentence for the status while pacing holds messages back. paced is true during all of a probe.
+// bottleneck returns a sentence for the status while pacing is delaying messages. paced remains true
+// throughout a probe.
 func (t *throttle) bottleneck(now time.Time) (text string, paced bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -11,11 +11,11 @@ import (
 	"cistern/segstore/batch"
 )
 
-// rateLimit is a broker's token bucket. The broker's mutex guards it.
+// rateLimit is a broker's token bucket. It is guarded by the broker's mutex.
 type rateLimit struct {
-	rate, burst   float64 // rate 0: no limit
-	perConnection bool    // each connection begins with a full bucket
-	perSecond     bool    // the bucket is filled at each full second, and not in between
+	rate, burst   float64 // a rate of 0 means no limit
+	perConnection bool    // each connection starts with a full bucket
+	perSecond     bool    // the bucket is refilled on each full second rather than continuously
 
 	tokens   float64
 	at       time.Time
@@ -23,7 +23,7 @@ type rateLimit struct {
 	exceeded int // messages above the limit
 }
 
-// overLimit has the ways in which brokers respond to a message above their limit.
+// overLimit lists the ways in which brokers respond to a message that exceeds their limit.
 var overLimit = map[string]func(*packet.Publish) reply{
 	"PUBACK 0x97":     func(p *packet.Publish) reply { return puback(p, packet.QuotaExceeded) },
 	"no response":     func(*packet.Publish) reply { return reply{} },
@@ -31,7 +31,7 @@ var overLimit = map[string]func(*packet.Publish) reply{
 	"close":           func(*packet.Publish) reply { return reply{end: true} },
 }
 
-// hosted has the limits that AWS IoT Core announces.
+// hosted contains the limits that AWS IoT Core announces.
 var hosted = map[packet.Property]uint32{packet.ReceiveMaximum: 100, packet.TopicAliasMaximum: 8}
 
 func (s *simulation) enforce(l *rateLimit, over func(*packet.Publish) reply) {
@@ -53,8 +53,9 @@ func (s *simulation) enforce(l *rateLimit, over func(*packet.Publish) reply) {
 	}
 }
 
-// With default settings the gateway finds a broker's rate limit, stays near it, and names it. After the first contact with
-// the limit, hardly a record is repeated or reordered, even though each partition has a single topic.
+// With the default config, the gateway finds a broker's rate limit, stays close to it, and reports it. After
+// first hitting the limit, it hardly ever duplicates or reorders a record, even though each partition has a
+// single topic.
 func TestThrottlingBroker(t *testing.T) {
 	for name, c := range map[string]struct {
 		link       simLink
@@ -77,7 +78,7 @@ func TestThrottlingBroker(t *testing.T) {
 		for response, over := range overLimit {
 			v311 := name == "MQTT 3.1.1"
 			if v311 && strings.Contains(response, "0x") {
-				continue // it has no reason codes
+				continue // MQTT 3.1.1 has no reason codes
 			}
 			t.Run(name+", "+response, func(t *testing.T) {
 				skipUnless(t, name == "low limit" || name == "satellite" && response == "PUBACK 0x97")
@@ -104,21 +105,22 @@ func TestThrottlingBroker(t *testing.T) {
 					s.drainWithin(time.Hour)
 					share := seconds / time.Since(began).Seconds()
 					repeated, reordered := s.audit()
-					t.Logf("%.0f %% of the limit; %d messages above it, %d repeated, %d reordered; %d connections; named for %d s",
+					t.Logf("%.0f %% of the limit; %d messages above it, %d repeated, %d reordered; %d connections; reported for %d s",
 						100*share, limit.exceeded, repeated, reordered, s.conns, named)
 					if share < 0.75 {
 						t.Errorf("used %.0f %% of the limit, want at least 75 %%", 100*share)
 					}
-					// What the broker accepts in the first round trips after it begins to throttle is already in flight.
+					// The messages that the broker accepts in the first round trips after it starts
+					// throttling were already in flight.
 					most := 20 + int64(2*limit.rate*c.link.rtt.Seconds())
-					if name == "high limit" { // the allowance refills while a burst is on the link, so each probe repeats some too
+					if name == "high limit" { // the allowance refills while a burst is on the link, so each probe causes some duplicates too
 						most = int64(records / 200)
 					}
 					if repeated > most {
 						t.Errorf("%d of %d records were repeated, want at most %d", repeated, records, most)
 					}
 					if named < 70 {
-						t.Errorf("the status named the throttling for %d of 100 seconds, want at least 70", named)
+						t.Errorf("the status reported the throttling for %d of 100 seconds, want at least 70", named)
 					}
 				})
 			})
@@ -126,7 +128,8 @@ func TestThrottlingBroker(t *testing.T) {
 	}
 }
 
-// The limit is remembered through a trickle and a new connection. When it is lifted, the gateway fills the link again.
+// The limit is remembered across a trickle and a reconnect. Once it is lifted, the gateway saturates the link
+// again.
 func TestLimitIsRememberedUntilLifted(t *testing.T) {
 	for response, over := range overLimit {
 		t.Run(response, func(t *testing.T) {
@@ -143,7 +146,7 @@ func TestLimitIsRememberedUntilLifted(t *testing.T) {
 					time.Sleep(250 * time.Millisecond)
 				}
 				if got := s.uplink().Bottleneck; got != "" {
-					t.Errorf("at 4 records/s the status names a bottleneck: %s", got)
+					t.Errorf("at 4 records/s the status reports a bottleneck: %s", got)
 				}
 
 				s.mu.Lock()
@@ -166,14 +169,15 @@ func TestLimitIsRememberedUntilLifted(t *testing.T) {
 					}
 				}
 				if got := s.uplink().Bottleneck; got != "" {
-					t.Errorf("without a limit the status names a bottleneck: %s", got)
+					t.Errorf("without a limit the status reports a bottleneck: %s", got)
 				}
 			})
 		})
 	}
 }
 
-// A broker that throttles by delaying its acknowledgments, and answers PINGREQ at once, needs no pacing and gets no repeats.
+// A broker that throttles by delaying its acknowledgments, but responds to PINGREQ immediately, needs no
+// pacing and gets no duplicates.
 func TestDelayingBroker(t *testing.T) {
 	for _, perSecond := range []int{100, 1} {
 		t.Run(fmt.Sprint(perSecond, " per second"), func(t *testing.T) {
@@ -202,7 +206,8 @@ func TestDelayingBroker(t *testing.T) {
 	}
 }
 
-// Neither a link that breaks again and again, nor a record at which the broker hangs up, is taken for a rate limit for long.
+// Neither a link that keeps breaking nor a record that makes the broker hang up is mistaken for a rate limit
+// for long.
 func TestFailuresThatAreNoThrottling(t *testing.T) {
 	t.Run("bad link", func(t *testing.T) {
 		for _, interval := range []time.Duration{10 * time.Second, 20 * time.Second} {
@@ -240,9 +245,9 @@ func TestFailuresThatAreNoThrottling(t *testing.T) {
 					}
 				}
 				if got := s.uplink().Bottleneck; got != "" {
-					t.Errorf("the status names a bottleneck: %s", got)
+					t.Errorf("the status reports a bottleneck: %s", got)
 				}
-				s.drainWithin(20 * time.Second) // a window of suspects one by one, and the rest at the speed of the link
+				s.drainWithin(20 * time.Second) // one window of suspects one at a time, then the rest at link speed
 			})
 		})
 	}

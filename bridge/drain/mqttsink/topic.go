@@ -9,11 +9,11 @@ import (
 	"cistern/gossip/metadata"
 )
 
-const topicLevelsMax = 200 // with more levels Mosquitto closes the connection
+const topicLevelsMax = 200 // Mosquitto closes the connection if a topic has more levels
 
 // topicOf returns the topic that a record is published to.
 func (s *Sink) topicOf(p metadata.PartitionID, key []byte) string {
-	if len(key) > 0 && !strings.HasPrefix(string(key), metadata.StatusStream+"/") { // these topics are for Post
+	if len(key) > 0 && !strings.HasPrefix(string(key), metadata.StatusStream+"/") { // those topics are reserved for Post
 		if topic := s.replaceSpaces(s.cfg.Prefix + string(key)); isTopic(topic) {
 			return topic
 		}
@@ -28,17 +28,17 @@ func (s *Sink) replaceSpaces(topic string) string {
 	return strings.ReplaceAll(topic, " ", s.cfg.Space)
 }
 
-// isTopic reports whether brokers accept s as the name of a topic. Topics that begin with $ are reserved for the
+// isTopic reports whether brokers accept s as a topic name. Topics that start with $ are reserved for the
 // broker (MQTT-4.7.2-1).
 func isTopic(s string) bool { return isTopicName(s) && s[0] != '$' }
 
-// isTopicName is isTopic, but allows topics that begin with $.
+// isTopicName is like isTopic, but allows topics that start with $.
 func isTopicName(s string) bool {
 	return packet.ValidTopic(s) && strings.Count(s, "/") < topicLevelsMax && isText(s)
 }
 
-// isText reports whether brokers accept s as a string. They may close the connection because of control
-// characters and non-characters (MQTT-1.5.4).
+// isText reports whether brokers accept s as a string. They may close the connection on control characters
+// and non-characters (MQTT-1.5.4).
 func isText(s string) bool {
 	if len(s) > packet.StringBytesMax || !utf8.ValidString(s) {
 		return false

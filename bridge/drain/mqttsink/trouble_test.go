@@ -19,14 +19,15 @@ import (
 	"cistern/segstore/batch"
 )
 
-// unreliableBroker is a broker with another fault every few minutes. mu of the broker guards the fields.
+// unreliableBroker is a broker that switches to a different fault every few minutes. Its fields are guarded
+// by the broker's mu.
 type unreliableBroker struct {
 	*broker
 	random       *rand.Rand
-	reliableFrom time.Time // no faults from then on
+	reliableFrom time.Time // no faults after this time
 	current      string    // current fault, "mixed" or "good"
 	until        time.Time // when current changes
-	// failed has for each value the lengths of accepted at which the broker has failed it.
+	// failed records, for each value, the length of accepted each time the broker failed it.
 	failed map[string][]int
 }
 
@@ -36,14 +37,14 @@ func (b *unreliableBroker) behaviour() string {
 		return "good"
 	}
 	if !time.Now().Before(b.until) {
-		all := []string{"good", "good", "mixed", "mixed", "unreachable", "refuses connections", "closes the connection", "does not answer", "unspecified error", "busy"}
+		all := []string{"good", "good", "mixed", "mixed", "unreachable", "rejects connections", "closes the connection", "does not respond", "unspecified error", "busy"}
 		b.current, b.until = all[b.random.IntN(len(all))], time.Now().Add(time.Duration(1+b.random.IntN(12*60))*time.Second)
 	}
 	if b.current == "mixed" && b.random.IntN(5) > 0 {
 		return "good"
 	}
 	if b.current == "mixed" {
-		return []string{"closes the connection", "does not answer", "unspecified error", "busy"}[b.random.IntN(4)]
+		return []string{"closes the connection", "does not respond", "unspecified error", "busy"}[b.random.IntN(4)]
 	}
 	return b.current
 }
@@ -59,9 +60,10 @@ func (b *unreliableBroker) dial(context.Context, string, string) (net.Conn, erro
 	return sinktest.Buffered(ours, 0), nil
 }
 
-// behaviourFor is behaviour for one message. A record that fails again and again, while others are accepted in between, counts
-// as refused. So chance must not do that to a record: it fails in two such gaps at most. The sink may count each gap twice,
-// since it handles the answers of two flows in any order.
+// behaviourFor returns the fault to apply to one message. A record that keeps failing while others are
+// accepted in between counts as rejected, and that must not happen by chance. A record therefore fails in at
+// most two such gaps. The sink may count each gap twice, because it handles the responses of two flows in
+// arbitrary order.
 func (b *unreliableBroker) behaviourFor(value string) string {
 	now, gaps := b.behaviour(), b.failed[value]
 	if now == "good" || slices.Contains(gaps, len(b.accepted)) {
@@ -78,11 +80,11 @@ func (b *unreliableBroker) answer(p *packet.Publish) reply {
 	switch b.behaviourFor(string(p.Payload)) {
 	case "closes the connection", "unreachable":
 		return reply{end: true}
-	case "does not answer":
+	case "does not respond":
 		return reply{}
 	case "unspecified error":
 		return puback(p, packet.UnspecifiedError)
-	case "busy", "refuses connections":
+	case "busy", "rejects connections":
 		return disconnect(packet.ServerBusy)
 	}
 	switch topic := string(p.Topic); {
@@ -96,8 +98,8 @@ func (b *unreliableBroker) answer(p *packet.Publish) reply {
 	return puback(p, packet.Success)
 }
 
-// For an hour the broker has all kinds of faults. After that all records that it accepts arrive in order, with their own
-// time. Only the records that it never accepts are in the quarantine.
+// For an hour the broker has all kinds of faults. Afterwards, all the records that it accepts arrive in
+// order, with their original timestamps. Only the records that it never accepts are dead-lettered.
 func TestUnreliableBroker(t *testing.T) {
 	seeds := []uint64{1, 2, 3}
 	if testing.Short() {
@@ -118,7 +120,7 @@ func drainToUnreliableBroker(t *testing.T, seed uint64) {
 	b := &unreliableBroker{broker: &broker{t: t, connack: welcome}, random: rand.New(rand.NewPCG(seed, 0)), reliableFrom: time.Now().Add(time.Hour),
 		failed: map[string][]int{}}
 	b.connack = func(n int, p *packet.Connect) reply {
-		if b.behaviour() == "refuses connections" {
+		if b.behaviour() == "rejects connections" {
 			return connack(p.Version, packet.ServerUnavailable, nil)
 		}
 		return welcome(n, p)
@@ -150,7 +152,7 @@ func drainToUnreliableBroker(t *testing.T, seed uint64) {
 		}
 		time.Sleep(time.Duration(random.IntN(20_000)) * time.Millisecond)
 	}
-	for range 30 { // the last refused records may need some more failures
+	for range 30 { // the last rejected records may need a few more failures
 		time.Sleep(time.Minute)
 	}
 	g.AwaitDrained(nil, logs...)
@@ -158,7 +160,7 @@ func drainToUnreliableBroker(t *testing.T, seed uint64) {
 	b.compare(t, g, logs, times)
 }
 
-// compare compares the logs with the records that have arrived and those in the quarantine.
+// compare checks the logs against the records that have arrived and those in the dead-letter queue.
 func (b *unreliableBroker) compare(t *testing.T, g *sinktest.Gateway, logs []*sinktest.Log, times map[string]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -196,6 +198,6 @@ func (b *unreliableBroker) compare(t *testing.T, g *sinktest.Gateway, logs []*si
 		names[i], _, _ = strings.Cut(name, " ") // the reason
 	}
 	if !slices.Equal(names, quarantined) {
-		t.Errorf("quarantined: got %v, want %v", names, quarantined)
+		t.Errorf("dead-lettered: got %v, want %v", names, quarantined)
 	}
 }

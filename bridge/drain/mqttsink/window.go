@@ -11,44 +11,46 @@ import (
 // minWindow is the number of messages that may be in flight before the broker has acknowledged any.
 const minWindow = 64
 
-// window decides when a message may be sent on a connection. All flows share it, and take turns.
+// window decides when a message may be sent on a connection. All flows share it and take turns.
 //
-// As many messages may be in flight as the broker has acknowledged lately, at least minWindow and at most size. So the
-// window doubles with each round trip until the link is full, and then holds one second of traffic, or two round trips.
-// More would only queue up in front of urgent records, and a clean stop could not wait for all of it (drain.StopGrace).
+// The number of messages in flight is limited to the number that the broker has acknowledged recently, but to
+// no less than minWindow and no more than size. The window therefore doubles with each round trip until the
+// link is saturated, and then holds one second of traffic, or two round trips. Anything more would only queue
+// up ahead of urgent records, and a clean shutdown could not wait for all of it (drain.StopGrace).
 //
-// While the broker throttles, messages leave in bursts instead: see [throttle].
+// While the broker is throttling, messages are sent in bursts instead; see [throttle].
 type window struct {
 	size     int // the lower of the broker's Receive Maximum and Config.Window
 	throttle *throttle
-	flush    func()        // called before a wait: messages in the write buffer get no response
+	flush    func()        // called before waiting, because buffered messages would never get a response
 	turn     chan struct{} // holds a value while a flow is in acquire
 	released chan struct{} // wakes that flow
 
-	mu        sync.Mutex // is taken before throttle.mu
+	mu        sync.Mutex // locked before throttle.mu
 	inFlight  credit
-	burstOpen bool        // no credit was released since the window was last empty
+	burstOpen bool        // no credit has been released since the window was last empty
 	fullAt    time.Time   // when size messages were last in flight
 	acked     recentCount // acknowledged messages
-	sizeBound recentCount // those of them that size has delayed, although the link had room
+	sizeBound recentCount // those that were delayed by size although the link had spare capacity
 	rtt       roundTrips
 }
 
-// roundTrips has the times from PUBLISH to its acknowledgment. All are 0 before the first acknowledgment.
+// roundTrips holds the times from a PUBLISH to its acknowledgment. They are all 0 until the first
+// acknowledgment.
 type roundTrips struct{ fastest, slowest, latest time.Duration }
 
 // credit is the part of a window that messages occupy.
 type credit struct {
 	messages, bytes int
-	atSize          bool // the window was full a moment before this message was sent
+	atSize          bool // the window was full just before this message was sent
 }
 
 func newWindow(size int, t *throttle, flush func()) *window {
 	return &window{size: size, throttle: t, flush: flush, turn: make(chan struct{}, 1), released: make(chan struct{}, 1)}
 }
 
-// acquire waits until a message may be sent. If alone is set, it waits until no message is in flight, and no
-// other one may follow until release. It returns an error only when ctx ends.
+// acquire blocks until a message may be sent. If exclusive is set, it waits until no message is in flight, and no
+// other message may follow until release. It only returns an error if ctx is canceled.
 func (w *window) acquire(ctx context.Context, bytes int, alone bool) (credit, error) {
 	select {
 	case w.turn <- struct{}{}:
@@ -68,7 +70,7 @@ func (w *window) acquire(ctx context.Context, bytes int, alone bool) (credit, er
 	}
 	for {
 		ok, delay := w.admit(&c, time.Now())
-		if err := ctx.Err(); err != nil { // checked after admit: the failure of an earlier message may have made the room
+		if err := ctx.Err(); err != nil { // checked after admit, because the failure of an earlier message may be what freed the space
 			if ok {
 				w.release(c)
 			}
@@ -90,8 +92,8 @@ func (w *window) acquire(ctx context.Context, bytes int, alone bool) (credit, er
 	}
 }
 
-// admit adds c to the window if its message may be sent now. Otherwise the caller tries again after delay, or after
-// the next release if delay is 0.
+// admit adds c to the window if its message may be sent now. Otherwise the caller should try again after
+// delay, or after the next release if delay is 0.
 func (w *window) admit(c *credit, now time.Time) (ok bool, delay time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -109,7 +111,7 @@ func (w *window) admit(c *credit, now time.Time) (ok bool, delay time.Duration) 
 	return true, 0
 }
 
-// hasRoom reports whether c fits beside the messages in flight. The caller holds w.mu.
+// hasRoom reports whether c fits alongside the messages in flight. The caller must hold w.mu.
 func (w *window) hasRoom(c credit, now time.Time) bool {
 	lately := min(max(time.Second, 2*w.rtt.fastest), recentSpan)
 	limit := min(w.size, max(minWindow, w.acked.within(lately, now)))
@@ -129,7 +131,7 @@ func (w *window) release(c credit) {
 	retry.Wake(w.released)
 }
 
-// acknowledge notes that the broker has accepted a message, rtt after it was sent.
+// acknowledge records that the broker accepted a message rtt after it was sent.
 func (w *window) acknowledge(c credit, rtt time.Duration, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -138,7 +140,8 @@ func (w *window) acknowledge(c credit, rtt time.Duration, now time.Time) {
 	}
 	w.rtt.slowest, w.rtt.latest = max(w.rtt.slowest, rtt), rtt
 	w.acked.add(now)
-	// If the link or the broker is the limit, messages queue up there, and a larger window would not help.
+	// If the link or the broker is the bottleneck, messages queue up there, and a larger window would not
+	// help.
 	queued := rtt > w.rtt.fastest*3/2+10*time.Millisecond
 	if c.atSize && !queued {
 		w.sizeBound.add(now)
@@ -160,7 +163,8 @@ func (w *window) slowestRTT() time.Duration {
 	return w.rtt.slowest
 }
 
-// acksWithin returns the number of messages that were acknowledged in the span before now. span is at most recentSpan.
+// acksWithin returns the number of messages that were acknowledged in the span before now. span must not
+// exceed recentSpan.
 func (w *window) acksWithin(span time.Duration, now time.Time) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -10,7 +10,8 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// If the broker allows it, a backlog of single-record batches fills the link, without a timeout or a repeat.
+// If the broker allows it, a backlog of single-record batches saturates the link, without timeouts or
+// duplicates.
 func TestBacklogFillsLink(t *testing.T) {
 	for _, link := range []simLink{lte, satellite} {
 		for _, broker := range []string{"MQTT 5", "MQTT 3.1.1", "QoS 2"} {
@@ -22,7 +23,7 @@ func TestBacklogFillsLink(t *testing.T) {
 					case "MQTT 3.1.1":
 						s.connack = func(int, *packet.Connect) reply { return connack(packet.V311, packet.Success, nil) }
 					case "QoS 2":
-						s.cfg.QoS, want = 2, 0.65 // each PUBREL queues up behind the messages in flight, and the link then idles
+						s.cfg.QoS, want = 2, 0.65 // each PUBREL queues behind the messages in flight, and the link then goes idle
 						s.reply = func(p *packet.Publish) reply { return pubrec(p, packet.Success) }
 					}
 					s.addLog(20).Fill(t, 120*link.bytesPerSecond/200*int(link.rtt.Milliseconds())/1000, 1) // for about 120 round trips
@@ -45,7 +46,7 @@ func TestBacklogFillsLink(t *testing.T) {
 	}
 }
 
-// The status names the limit on messages in flight only while raising it would help.
+// The status reports the limit on messages in flight only while raising it would help.
 func TestWindowAsBottleneck(t *testing.T) {
 	mosquitto := map[packet.Property]uint32{packet.ReceiveMaximum: 20}
 	for name, c := range map[string]struct {
@@ -83,7 +84,8 @@ func TestWindowAsBottleneck(t *testing.T) {
 	}
 }
 
-// Connections end again and again within one large batch. No record that the broker has acknowledged is sent again.
+// Connections close repeatedly in the middle of one large batch. No record that the broker has acknowledged
+// is resent.
 func TestCutWithinBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSimulation(t, lte, hosted)
@@ -103,7 +105,8 @@ func TestCutWithinBatch(t *testing.T) {
 	})
 }
 
-// A clean stop in the middle of a backlog repeats no record, however long the merged batches in flight would take.
+// A clean shutdown in the middle of a backlog causes no duplicates, however long the merged batches in flight
+// would take.
 func TestCleanStopRepeatsNothing(t *testing.T) {
 	for name, c := range map[string]struct {
 		link    simLink
@@ -133,7 +136,8 @@ func TestCleanStopRepeatsNothing(t *testing.T) {
 	}
 }
 
-// The uplink fails in the middle of a batch, and the gateway restarts before it is back. No acknowledged record is repeated.
+// The uplink fails in the middle of a batch, and the gateway restarts before it recovers. No acknowledged
+// record is resent.
 func TestRestartDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSimulation(t, lte, nil)
@@ -155,7 +159,7 @@ func TestRestartDuringOutage(t *testing.T) {
 	})
 }
 
-// On a link with bandwidth to spare, all that the broker allows is in flight after a few round trips.
+// On a link with bandwidth to spare, the broker's whole allowance is in flight after a few round trips.
 func TestWholeWindowIsUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const allowed = 1000

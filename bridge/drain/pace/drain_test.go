@@ -20,8 +20,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// These tests run a Limiter in a real drain, with the Kafka sink and kfake as the centre. They run in virtual time. Connections
-// are pipes that count their bytes.
+// These tests run a Limiter in a real drain, with the Kafka sink and kfake as the upstream. They run in
+// virtual time, over pipes that count their bytes.
 
 // wire counts the bytes that the gateway writes and reads.
 type wire struct{ sent, read atomic.Int64 }
@@ -34,7 +34,7 @@ type countingConn struct {
 }
 
 func (c *countingConn) Write(b []byte) (int, error) {
-	c.wire.sent.Add(int64(len(b))) // before the answer can arrive
+	c.wire.sent.Add(int64(len(b))) // before the response can arrive
 	return c.Conn.Write(b)
 }
 
@@ -44,7 +44,7 @@ func (c *countingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// newLog returns a log without compression, whose values have size bytes.
+// newLog returns an uncompressed log whose values are size bytes long.
 func newLog(partition int32, size int) *sinktest.Log {
 	l := sinktest.NewLog("s", partition)
 	l.Codec, l.Bytes = metadata.CodecNone, size
@@ -71,7 +71,7 @@ func start(t *testing.T, w *wire, c drain.Config, logs ...*sinktest.Log) {
 	sinktest.Start(t, sink, sinktest.Setup{Config: c}, logs...)
 }
 
-// The cap limits all bytes on the connection, not only the batches.
+// The cap applies to all bytes on the connection, not just the batches.
 func TestDrainHoldsTheCap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate = 50_000
@@ -87,7 +87,7 @@ func TestDrainHoldsTheCap(t *testing.T) {
 		}
 		w := new(wire)
 		start(t, w, drain.Config{Limiter: pace.New(pace.Config{BytesPerSecond: rate, Wire: w.counts})}, logs...)
-		time.Sleep(3 * time.Second) // for the connection, and each partition's first batch, whose size is a guess
+		time.Sleep(3 * time.Second) // covers connecting and each partition's first batch, whose size is a guess
 		for range 5 {
 			before := w.sent.Load()
 			time.Sleep(2 * time.Second)
@@ -98,7 +98,7 @@ func TestDrainHoldsTheCap(t *testing.T) {
 	})
 }
 
-// Live records are sent within a second, although a backlog needs an hour.
+// Live records are sent within a second, even though there is an hour of backlog.
 func TestDrainLiveFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate = 20_000

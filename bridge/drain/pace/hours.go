@@ -3,27 +3,27 @@ package pace
 import "time"
 
 const (
-	// SaveInterval is the time from a change of the Memory to its save. Changes in between are saved
-	// together.
+	// SaveInterval is the delay between a change to the [Memory] and its save. Changes made in the meantime
+	// are saved together.
 	SaveInterval = 10 * time.Second
-	// firstYear is the first year of a set clock. The agent uses the same one.
+	// firstYear is the earliest year in which the clock counts as set. The agent uses the same value.
 	firstYear = 2024
-	// durableShare makes a save durable once 1/durableShare of the daily budget was used since the
-	// last durable one. A power cut can lose that part of the count.
+	// durableShare makes a save durable once 1/durableShare of the daily budget has been used since the last
+	// durable save. A power cut can lose that much of the count.
 	durableShare = 32
-	// upSaveInterval is how far the saved UpAt may be behind. A ramp-up needs no more precision.
+	// upSaveInterval is how far the saved UpAt may lag. A ramp-up does not need more precision.
 	upSaveInterval = time.Minute
-	// unsetSaveInterval is how far the saved ClockUnset may be behind.
+	// unsetSaveInterval is how far the saved ClockUnset may lag.
 	unsetSaveInterval = time.Hour
 )
 
-// Memory is the state of a Limiter that has to survive a restart.
+// Memory is the part of a Limiter's state that must survive a restart.
 type Memory struct {
-	Day  string    // local, like "2026-11-22"; "": not known
+	Day  string    // local date, such as "2026-11-22"; empty if unknown
 	Used int64     // bytes counted on Day
-	UpAt time.Time // when the uplink was last seen up; wall clock
-	// ClockUnset is how long the gateway has run today without a set clock. Such a day ends after 24 hours
-	// of running, even if the gateway is switched off in between.
+	UpAt time.Time // wall-clock time at which the uplink was last seen up
+	// ClockUnset is how long the gateway has run today with its clock unset. Such a day ends after 24 hours
+	// of uptime, even if the gateway is switched off in between.
 	ClockUnset time.Duration
 }
 
@@ -31,18 +31,18 @@ type Memory struct {
 type hours struct {
 	memory       Memory
 	saved        Memory
-	durableUsed  int64         // memory.Used at the last durable save of the day
-	durableUnset time.Duration // memory.ClockUnset at the last durable save
-	saving       *time.Timer   // nil: no save is due
+	durableUsed  int64         // bytes used as of the day's last durable save
+	durableUnset time.Duration // ClockUnset as of the last durable save
+	saving       *time.Timer   // nil if no save is pending
 
 	clockSet    bool
-	unsetSince  time.Time     // start of the current time without a set clock, monotonic
-	unsetBytes  int64         // part of memory.Used since unsetSince
-	unsetBefore time.Duration // memory.ClockUnset at unsetSince
+	unsetSince  time.Time     // start of the current period with an unset clock, monotonic
+	unsetBytes  int64         // bytes used since unsetSince
+	unsetBefore time.Duration // ClockUnset as of unsetSince
 
 	inside    bool      // the schedule is open
-	changesAt time.Time // when inside changes; wall clock
-	wall      time.Time // wall clock at the last update
+	changesAt time.Time // wall-clock time at which the schedule next opens or closes
+	wall      time.Time // wall-clock time of the last update
 }
 
 func (h *hours) load(c *Config) {
@@ -53,8 +53,8 @@ func (h *hours) load(c *Config) {
 	h.inside = true
 }
 
-// update applies the time of the wall clock. Without a set clock the schedule is always open, and a day
-// is 24 hours of running.
+// update applies the current wall-clock time. While the clock is unset, the schedule is always open and a day
+// is 24 hours of uptime.
 func (h *hours) update(c *Config, wall, now time.Time) {
 	h.wall = wall
 	h.clockSet = wall.Year() >= firstYear
@@ -82,14 +82,14 @@ func (h *hours) update(c *Config, wall, now time.Time) {
 	h.unsetSince, h.unsetBytes, h.memory.ClockUnset = time.Time{}, 0, 0
 }
 
-// open reports whether schedule and daily budget allow to send.
+// open reports whether the schedule and the daily budget allow sending.
 func (h *hours) open(c *Config) bool { return h.inside && !h.spent(c) }
 
-// spent reports whether the daily budget is used up.
+// spent reports whether the daily budget is exhausted.
 func (h *hours) spent(c *Config) bool { return c.DailyBytes > 0 && h.memory.Used >= c.DailyBytes }
 
-// reopensAt returns when schedule and daily budget allow to send again, by the wall clock. The zero time
-// means that this is not known.
+// reopensAt returns the wall-clock time at which the schedule and the daily budget will allow sending again,
+// or the zero time if that is unknown.
 func (h *hours) reopensAt(c *Config) time.Time {
 	var at time.Time
 	if !h.inside {
@@ -105,14 +105,14 @@ func (h *hours) reopensAt(c *Config) time.Time {
 	return midnight
 }
 
-// markUp notes that the uplink is up.
+// markUp records that the uplink is up.
 func (h *hours) markUp(wall time.Time) {
 	if h.clockSet {
 		h.memory.UpAt = wall
 	}
 }
 
-// count adds n bytes to the day. n is negative for bytes that were counted and not sent.
+// count adds n bytes to today's total. n is negative for bytes that were counted but not sent.
 func (l *Limiter) count(n int64) {
 	h := &l.hours
 	h.memory.Used = max(0, h.memory.Used+n)
@@ -122,7 +122,7 @@ func (l *Limiter) count(n int64) {
 	l.saveLater()
 }
 
-// saveLater starts the timer for a save if the Memory has changed enough.
+// saveLater schedules a save if the state has changed enough.
 func (l *Limiter) saveLater() {
 	h := &l.hours
 	if l.cfg.Save == nil || h.saving != nil || l.closed {
@@ -134,12 +134,13 @@ func (l *Limiter) saveLater() {
 	}
 }
 
-// unsetSaveDue reports whether memory.ClockUnset has changed by unsetSaveInterval since its last durable save.
+// unsetSaveDue reports whether the uptime with an unset clock has changed by unsetSaveInterval since the last
+// durable save.
 func (h *hours) unsetSaveDue(c *Config) bool {
 	return c.DailyBytes > 0 && (h.memory.ClockUnset-h.durableUnset).Abs() >= unsetSaveInterval
 }
 
-// save calls Config.Save if the Memory has changed.
+// save calls Config.Save if the state has changed.
 func (l *Limiter) save(closing bool) {
 	l.saving.Lock()
 	defer l.saving.Unlock()

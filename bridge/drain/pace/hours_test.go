@@ -41,7 +41,7 @@ func windows(t *testing.T, text ...string) (s schedule) {
 func TestSchedule(t *testing.T) {
 	berlin, err := time.LoadLocation("Europe/Berlin")
 	if err != nil {
-		t.Skip("no time zones on this machine: ", err)
+		t.Skip("no time zones on this host: ", err)
 	}
 	const none = "0001-01-01 00:00"
 	for name, test := range map[string]struct {
@@ -91,7 +91,7 @@ func wallAt(shows time.Time) func() time.Time {
 
 var noon = time.Date(2026, 11, 22, 12, 0, 0, 0, time.Local)
 
-// Outside the schedule nothing is granted. A waiting batch leaves when the next window begins.
+// Nothing is granted outside the schedule. A queued batch is sent when the next window opens.
 func TestHours(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		wall := wallAt(noon)
@@ -103,7 +103,7 @@ func TestHours(t *testing.T) {
 		p := g.Ask(Class{}, 1)
 		<-p.Granted()
 		if late := wall().Sub(noon.Add(10 * time.Hour)); late < 0 || late > time.Second {
-			t.Errorf("granted %s after the window began", late)
+			t.Errorf("granted %s after the window opened", late)
 		}
 		time.Sleep(4 * time.Hour)
 		if s := g.Status(); s.Open || !s.Until.Equal(noon.Add(34*time.Hour)) {
@@ -112,8 +112,8 @@ func TestHours(t *testing.T) {
 	})
 }
 
-// Without a set clock the schedule is always open. When the clock is set, forward or back, the schedule
-// applies at once.
+// While the clock is unset, the schedule is always open. When the clock is set, forward or back, the schedule
+// applies immediately.
 func TestHoursWithoutClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var wall wallClock
@@ -139,14 +139,14 @@ func TestHoursWithoutClock(t *testing.T) {
 		if g.Status().Open {
 			t.Error("the limiter is open at noon, want closed")
 		}
-		wall.set(time.Unix(0, 0)) // the clock is not set any more
+		wall.set(time.Unix(0, 0)) // the clock is unset again
 		if s := g.Status(); !s.Open || !s.ClockUnset {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
 }
 
-// memory keeps the Memory of a limiter over restarts.
+// memory stores a limiter's state across restarts.
 type memory struct {
 	mu sync.Mutex
 	Memory
@@ -173,7 +173,7 @@ func (m *memory) config(c Config) Config {
 	return c
 }
 
-// When the daily budget is used up, nothing is granted until midnight, also after a restart.
+// Once the daily budget is exhausted, nothing is granted until midnight, even after a restart.
 func TestDailyBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		wall, kept := wallAt(noon), memory{}
@@ -185,7 +185,7 @@ func TestDailyBudget(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		<-g.Ask(Class{}, 50_000).Granted() // exceeds the budget
-		g.Ask(Class{}, 1)                  // waits until this process ends
+		g.Ask(Class{}, 1)                  // stays queued until this process exits
 		midnight := time.Date(2026, 11, 23, 0, 0, 0, 0, time.Local)
 		if s := g.Status(); s.Open || s.Why != ClosedBudget || s.BytesToday != 149_000 || !s.Until.Equal(midnight) {
 			t.Errorf("unexpected status %+v", s)
@@ -212,7 +212,7 @@ func TestDailyBudget(t *testing.T) {
 	})
 }
 
-// A new daily budget begins at midnight, but can only be used when the schedule opens.
+// A new daily budget starts at midnight, but can't be used until the schedule opens.
 func TestBudgetAndHours(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(Config{DailyBytes: 1000, Schedule: windows(t, "11:00-13:00"), Now: wallAt(noon)})
@@ -223,7 +223,7 @@ func TestBudgetAndHours(t *testing.T) {
 	})
 }
 
-// Without a set clock the count goes on after a restart, and a day is 24 hours.
+// With an unset clock, the count continues across a restart, and a day is 24 hours.
 func TestBudgetWithoutClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kept := memory{Memory: Memory{Day: "2026-11-21", Used: 300}}
@@ -234,7 +234,7 @@ func TestBudgetWithoutClock(t *testing.T) {
 		if s := g.Status(); s.BytesToday != 700 || !s.Open {
 			t.Errorf("unexpected status %+v", s)
 		}
-		wall.set(noon) // of the next day, which the 400 bytes belong to
+		wall.set(noon) // noon of the next day, which the 400 bytes belong to
 		if s := g.Status(); s.BytesToday != 400 {
 			t.Errorf("unexpected status %+v", s)
 		}
@@ -283,7 +283,7 @@ func TestRamp(t *testing.T) {
 		start := time.Now()
 		<-p.Granted()
 		if d := time.Since(start); d != RampDelayMax/2 {
-			t.Errorf("the ramp-up began after %s, want %s", d, RampDelayMax/2)
+			t.Errorf("the ramp-up started after %s, want %s", d, RampDelayMax/2)
 		}
 		for _, rate := range []float64{256 << 10, 512 << 10, 1 << 20, 2 << 20, 2 << 20} {
 			s := &sender{size: 5000}
@@ -296,12 +296,12 @@ func TestRamp(t *testing.T) {
 	})
 }
 
-// Without a cap the ramp-up ends as well. Afterwards there is no limit.
+// The ramp-up also ends if there is no cap. Afterwards there is no limit.
 func TestRampEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(Config{RampUp: true})
 		g.Up(24 * time.Hour)
-		<-g.Ask(Class{}, 100<<20).Granted() // 400 s of the first rate
+		<-g.Ask(Class{}, 100<<20).Granted() // 400 s at the initial rate
 		start := time.Now()
 		<-g.Ask(Class{}, 1).Granted()
 		if d := time.Since(start); d < 30*time.Second || d > 2*time.Minute {
@@ -314,8 +314,7 @@ func TestRampEnds(t *testing.T) {
 	})
 }
 
-// An outage may begin before a restart. If the clock is not set after the restart, the outage counts as
-// long.
+// An outage may start before a restart. If the clock is unset after the restart, the outage counts as long.
 func TestRampAfterRestart(t *testing.T) {
 	for name, test := range map[string]struct {
 		upAt, now time.Time
@@ -349,7 +348,7 @@ func TestRampAfterRestart(t *testing.T) {
 	}
 }
 
-// A gateway without a set clock runs nine hours a day. The day of its budget ends after 24 hours of running.
+// A gateway with an unset clock runs nine hours a day. Its budget resets after 24 hours of uptime.
 func TestBudgetWithoutClockAndDailyRestart(t *testing.T) {
 	c := Config{DailyBytes: 1000, Save: func(Memory, bool) {}}
 	unset := time.Date(1970, 1, 1, 0, 1, 0, 0, time.UTC)

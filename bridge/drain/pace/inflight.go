@@ -2,56 +2,56 @@ package pace
 
 import "time"
 
-// With Config.LiveFirst the limiter limits the bytes of the backlog that are in flight.
+// With Config.LiveFirst, the limiter caps how many backlog bytes are in flight.
 //
-// On a slow link a few batches of the backlog fill all buffers on the way to the centre. Live records
-// would wait behind them for minutes. So the limit is the bandwidth-delay product, measured as in BBR
-// (Cardwell, Cheng, Gunn, Yeganeh and Jacobson, 2016): the highest recent delivery rate times the
-// shortest recent round trip. inflightSlack is added to the round trip. One batch may always leave.
+// On a slow link, a few backlog batches fill every buffer on the way upstream, and live records would wait
+// behind them for minutes. The limit is therefore the bandwidth-delay product, measured as in BBR (Cardwell,
+// Cheng, Gunn, Yeganeh and Jacobson, 2016): the highest recent delivery rate times the shortest recent
+// round-trip time, with inflightSlack added to the latter. One batch is always allowed.
 //
-// The slack fills buffers, which makes the measured round trips longer. The limit would rise with them
-// again and again. So the limiter sometimes sends one batch of the backlog alone, like BBR's ProbeRTT, and
-// measures a round trip with empty buffers.
+// The slack fills buffers, which lengthens the measured round trips, and the limit would keep rising with
+// them. So, like BBR's ProbeRTT, the limiter occasionally sends a single backlog batch on its own to measure
+// a round trip with empty buffers.
 
 const (
-	// inflightSlack keeps the link busy while a sender sleeps.
+	// inflightSlack keeps the link busy while a sender is sleeping.
 	inflightSlack = 500 * time.Millisecond
-	// inflightMax bounds the limit, in case of a wrong measurement.
+	// inflightMax bounds the limit in case of a bad measurement.
 	inflightMax = 1 << 40
-	// ratePeriod and rttPeriod are the shortest periods of a maxFilter. On a slow link a period
-	// lasts until it has periodSamples answers.
+	// ratePeriod and rttPeriod are the minimum periods of a maxFilter. On a slow link, a period is extended
+	// until it has periodSamples samples.
 	ratePeriod    = 10 * time.Second
 	rttPeriod     = 30 * time.Second
 	periodSamples = 16
 )
 
-// inflight counts the bytes in flight, and measures the link by the answers.
+// inflight counts the bytes in flight and uses the responses to measure the link.
 type inflight struct {
-	bytes       int64     // granted and not answered, all classes
-	backfill    int64     // the backlog's part of bytes
-	delivered   int64     // answered since the start
-	deliveredAt time.Time // of the last answer, or of the first batch after an idle time
+	bytes       int64     // granted and awaiting a response, across all classes
+	backfill    int64     // the backlog's share of bytes
+	delivered   int64     // total bytes that have received a response
+	deliveredAt time.Time // time of the last response, or of the first batch after an idle period
 	rate        maxFilter // bytes per second
-	negativeRTT maxFilter // seconds; negated, so that the largest is the shortest round trip
-	probeRTT    bool      // the backlog is sent one batch at a time, until a batch that was alone in flight is answered
+	negativeRTT maxFilter // in seconds; negated, so that the maximum is the shortest round trip
+	probeRTT    bool      // send the backlog one batch at a time, until a batch that was sent on its own gets its response
 }
 
-// sendState is a copy of some counts at the time a batch was granted.
+// sendState is a snapshot of the counters at the time a batch was granted.
 type sendState struct {
 	at          time.Time
 	delivered   int64     // inflight.delivered
 	deliveredAt time.Time // inflight.deliveredAt
-	alone       bool      // no other batch of the backlog was in flight
+	alone       bool      // no other backlog batch was in flight
 }
 
-// maxFilter keeps the largest sample of the current period and the one before.
+// maxFilter tracks the largest sample of the current and previous periods.
 type maxFilter struct {
 	current, previous float64
-	count             int       // samples of the current period
-	since             time.Time // when the current period began
+	count             int       // samples in the current period
+	since             time.Time // start of the current period
 }
 
-// add adds a sample, and reports whether the period ends with it.
+// add adds a sample and reports whether it completes the period.
 func (f *maxFilter) add(v float64, at time.Time, period time.Duration) bool {
 	if f.count == 0 {
 		if f.since.IsZero() {
@@ -68,7 +68,7 @@ func (f *maxFilter) add(v float64, at time.Time, period time.Duration) bool {
 	return true
 }
 
-// get returns the largest sample, or 0 without samples.
+// get returns the largest sample, or 0 if there are none.
 func (f *maxFilter) get() float64 {
 	if f.count == 0 {
 		return f.previous
@@ -76,11 +76,11 @@ func (f *maxFilter) get() float64 {
 	return max(f.current, f.previous)
 }
 
-// addInflight counts a batch that is granted.
+// addInflight starts counting a granted batch as in flight.
 func (l *Limiter) addInflight(p *Pass, now time.Time) {
 	f := &l.inflight
 	if f.bytes == 0 {
-		f.deliveredAt = now // the idle time before must not lower the rate
+		f.deliveredAt = now // the preceding idle time must not lower the rate
 	}
 	f.bytes += int64(p.bytes)
 	p.class.unanswered += int64(p.bytes)
@@ -90,7 +90,8 @@ func (l *Limiter) addInflight(p *Pass, now time.Time) {
 	}
 }
 
-// removeInflight ends the count of a batch. If it was answered, it is a sample of the link's speed.
+// removeInflight stops counting a batch as in flight. If the batch got a response, it serves as a sample of
+// the link's speed.
 func (l *Limiter) removeInflight(p *Pass, now time.Time, answered bool) {
 	f := &l.inflight
 	f.bytes -= int64(p.bytes)
@@ -117,12 +118,12 @@ func (l *Limiter) removeInflight(p *Pass, now time.Time, answered bool) {
 	}
 }
 
-// limit returns how many bytes of the backlog keep the link busy; 0: not known.
+// limit returns how many backlog bytes it takes to keep the link busy, or 0 if that is unknown.
 func (i *inflight) limit() int64 {
 	return int64(min(inflightMax, i.rate.get()*(inflightSlack.Seconds()-i.negativeRTT.get())))
 }
 
-// heldBack reports whether a class has to wait for answers.
+// heldBack reports whether a class has to wait for responses before it may send more.
 func (l *Limiter) heldBack(c *class) bool {
 	f := &l.inflight
 	isLimited := l.cfg.LiveFirst && c.Backfill || c.Lane == ReplayLane

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// link simulates a link to the centre. It carries one batch after the other. The answer to a batch
-// arrives trip later.
+// link simulates a link to the upstream. It carries one batch at a time, and the response to a batch arrives
+// trip later.
 type link struct {
 	rate  float64 // bytes per second
 	trip  time.Duration
@@ -30,8 +30,8 @@ func newLink(rate float64, trip time.Duration) *link {
 	return l
 }
 
-// drain sends a batch in each interval for the time d. Up to window batches are unanswered. It returns the bytes sent and
-// the longest time from Ask to the answer.
+// drain sends one batch per interval for the duration d, with up to window batches in flight. It returns the
+// bytes sent and the longest time from reservation to response.
 func (l *link) drain(g *Limiter, c Class, size, window int, interval, d time.Duration) (sent int64, longest time.Duration) {
 	slots := make(chan time.Duration, window)
 	for range window {
@@ -51,9 +51,8 @@ func (l *link) drain(g *Limiter, c Class, size, window int, interval, d time.Dur
 	return sent, longest
 }
 
-// drainBacklog drains the backlog of several partitions over a link, and a live batch each second. It
-// returns the bytes of the backlog that were sent, and the longest time from Ask to the answer of a live
-// batch.
+// drainBacklog drains the backlog of several partitions over a link, along with one live batch per second. It
+// returns the backlog bytes sent, and the longest time from reservation to response for a live batch.
 func drainBacklog(liveFirst bool, rate float64, trip time.Duration, partitions, size int, d time.Duration) (old int64, longest time.Duration) {
 	g, l := New(Config{LiveFirst: liveFirst}), newLink(rate, trip)
 	done := make(chan int64)
@@ -71,7 +70,7 @@ func drainBacklog(liveFirst bool, rate float64, trip time.Duration, partitions, 
 	return old, longest
 }
 
-// On a slow link the limit in flight keeps the delay of live records short, and the link busy.
+// On a slow link, the in-flight limit keeps the latency of live records low and the link busy.
 func TestSlowLink(t *testing.T) {
 	const rate, trip, d = 8000, 300 * time.Millisecond, 10 * time.Minute
 	synctest.Test(t, func(t *testing.T) {
@@ -80,17 +79,17 @@ func TestSlowLink(t *testing.T) {
 			t.Errorf("without a limit a live batch took %s, want at least 10s: the link is too fast for this test", before)
 		}
 		old, longest := drainBacklog(true, rate, trip, 5, 4000, d)
-		t.Logf("longest time of a live batch: %s without the limit, %s with it; the link was used to %.0f %%", before, longest, float64(old)/rate/d.Seconds()*100)
+		t.Logf("longest time of a live batch: %s without the limit, %s with it; link utilization %.0f %%", before, longest, float64(old)/rate/d.Seconds()*100)
 		if longest > 2500*time.Millisecond {
 			t.Errorf("a live batch took up to %s, want at most 2.5s", longest)
 		}
 		if used := float64(old+200*600) / rate / d.Seconds(); used < 0.9 {
-			t.Errorf("the link was used to %.0f %%, want at least 90", 100*used)
+			t.Errorf("link utilization is %.0f %%, want at least 90", 100*used)
 		}
 	})
 }
 
-// On a slow link large batches of the backlog leave one by one.
+// On a slow link, large backlog batches are sent one at a time.
 func TestSlowLinkLargeBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, l := New(Config{LiveFirst: true}), newLink(8000, 300*time.Millisecond)
@@ -108,12 +107,12 @@ func TestSlowLinkLargeBatches(t *testing.T) {
 		}
 		close(l.queue)
 		if most > 2_000_000 {
-			t.Errorf("up to %d bytes were unanswered, want at most 2000000", most)
+			t.Errorf("up to %d bytes were in flight, want at most 2000000", most)
 		}
 	})
 }
 
-// The limit in flight does not slow down a fast link with a long round trip.
+// The in-flight limit does not slow down a fast link with a long round-trip time.
 func TestLongRoundTrip(t *testing.T) {
 	const rate, trip, d = 2.5e6, 300 * time.Millisecond, 3 * time.Minute
 	for _, size := range []int{1_000_000, 20_000} {
@@ -122,13 +121,13 @@ func TestLongRoundTrip(t *testing.T) {
 			used := float64(old) / rate / d.Seconds()
 			t.Logf("batches of %d: the link carried %.0f %%, a live batch took up to %s", size, 100*used, longest)
 			if used < 0.9 {
-				t.Errorf("the link was used to %.0f %%, want at least 90", 100*used)
+				t.Errorf("link utilization is %.0f %%, want at least 90", 100*used)
 			}
 		})
 	}
 }
 
-// A lost batch does not count for the measured speed of the link.
+// A lost batch does not count toward the measured speed of the link.
 func TestLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(Config{LiveFirst: true})
@@ -174,7 +173,7 @@ func TestBacklogsShareTheLink(t *testing.T) {
 	})
 }
 
-// Idle times don't lower the measured rate of the link.
+// Idle periods don't lower the measured rate of the link.
 func TestIdleLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(Config{LiveFirst: true})

@@ -1,30 +1,30 @@
-// Package pace decides when a gateway may send to the centre. It enforces a cap, a schedule and a
-// daily budget, and divides the uplink by weight.
+// Package pace decides when a gateway may send upstream. It enforces a rate cap, a schedule and a daily
+// budget, and divides the uplink by weight.
 //
-// All partitions of a gateway share one [Limiter]. A partition requests the bytes of a batch, waits
-// until they are granted, sends the batch, and reports the answer:
+// All partitions of a gateway share one [Limiter]. A partition requests the bytes for a batch, waits until
+// they are granted, sends the batch, and reports the outcome:
 //
-//	pass := limiter.Ask(class, len(batch))
+//	r := limiter.Reserve(class, len(batch))
 //	select {
-//	case <-pass.Granted():
+//	case <-r.Granted():
 //	case <-ctx.Done():
-//		pass.Cancel()
+//		r.Cancel()
 //	}
-//	... send; when the answer is there: pass.Done(), or pass.Lost()
+//	// Send the batch. Then call r.Done() on a response, or r.Lost() if there is none.
 //
-// # Shares
+// # Fair sharing
 //
-// Each [Class] has a token bucket that may go below zero. A class without a deficit may send its
-// next batch at once, however large it is. The batch then leaves a deficit. The cap refills all
-// buckets with a deficit at the same time, by weight: generalized processor sharing (Parekh and
-// Gallager, 1993). So:
+// Each [Class] has a token bucket that may go negative. A class with no deficit may send its next batch
+// immediately, however large it is, and the batch then leaves a deficit. The cap refills all buckets that
+// have a deficit simultaneously, in proportion to their weights. This is generalized processor sharing
+// (Parekh and Gallager, 1993). As a result:
 //
-//   - Live records don't wait for a large batch of the backlog. A batch of 1 MB takes 50 s of a cap
-//     of 20 kB/s, but live records keep their share of the cap.
-//   - The share of an idle class goes to the others.
-//   - In any time t, at most cap × (t + BurstTime) and one batch of each class leave.
+//   - Live records don't wait for a large backlog batch. A 1 MB batch takes 50 s at a cap of 20 kB/s, but
+//     live records keep their share of the cap.
+//   - An idle class's share goes to the others.
+//   - In any interval t, at most cap × (t + BurstTime) bytes are sent, plus one batch per class.
 //
-// Without a cap only the backlog is limited, by the measured speed of the link: see inflight.go.
+// Without a cap, only the backlog is limited, based on the measured speed of the link; see inflight.go.
 package pace
 
 import (
@@ -35,73 +35,75 @@ import (
 
 // Limits and shares.
 const (
-	// BackfillShare is the weight of a lane's backlog, relative to its live records.
+	// BackfillShare is the weight of a lane's backlog relative to its live records.
 	BackfillShare = 0.25
-	// BurstTime limits the unused part of the cap that may be used later. It makes up for timers
-	// that fire late.
+	// BurstTime bounds how much unused capacity may be carried over. It compensates for timers that fire
+	// late.
 	BurstTime = 100 * time.Millisecond
-	// PreferredBytesMin is the least that Limiter.PreferredBytes returns. Smaller batches compress badly.
+	// PreferredBytesMin is the smallest size that Limiter.PreferredBytes recommends. Smaller batches compress
+	// poorly.
 	PreferredBytesMin = 8 << 10
-	// ClassesMax limits the number of classes. Any further class counts as the first one.
+	// ClassesMax limits the number of classes. Any further class is treated as the first one.
 	ClassesMax = 16
-	// pollInterval is the shortest time between two polls of wall clock and uplink by Ask.
+	// pollInterval is the minimum time between two polls of the wall clock and the uplink by [Limiter.Ask].
 	pollInterval = time.Second
-	// recheckInterval is the longest wait of a closed limiter. The wall clock may be set meanwhile.
+	// recheckInterval is the longest that a closed limiter sleeps, since the wall clock may be set in the
+	// meantime.
 	recheckInterval = 30 * time.Second
-	// timerMin keeps timers from firing for a few bytes.
+	// timerMin keeps timers from firing for just a few bytes.
 	timerMin = time.Millisecond
-	// deficitMin is the smallest deficit that counts, in bytes: sums of fractions are not exact.
+	// deficitMin is the smallest deficit that counts, in bytes. It absorbs floating-point rounding errors.
 	deficitMin = 1
 )
 
 // Class is a kind of traffic. Classes share the uplink by weight.
 type Class struct {
-	Lane     string // of the stream, see metadata.Lanes
-	Backfill bool   // the backlog of an outage, see drain.OrderLiveFirst
+	Lane     string // the stream's lane; see metadata.Lanes
+	Backfill bool   // the backlog of an outage; see drain.OrderLiveFirst
 }
 
-// ReplayLane is the Class.Lane of a replay. It always counts as backlog, and its bytes in flight are limited also without
-// Config.LiveFirst, so that it takes little from the live drain.
+// ReplayLane is the Class.Lane of a replay. It always counts as backlog, and its bytes in flight are limited
+// even without Config.LiveFirst, so that it has little impact on the live drain.
 const ReplayLane = "replay"
 
-// Config of a Limiter. The zero value sets no limit.
+// Config configures a Limiter. The zero value imposes no limits.
 type Config struct {
-	BytesPerSecond int64          // 0: no cap
-	Weights        map[string]int // by lane; default 1
-	LiveFirst      bool           // limit the backlog in flight, see inflight.go
-	Schedule       []Window       // local time; empty: always
-	DailyBytes     int64          // budget of a local day, exceeded by one batch at most; 0: no limit
-	RampUp         bool           // start slowly after a long outage of the uplink, see RampAfter
+	BytesPerSecond int64          // 0 means no cap
+	Weights        map[string]int // by lane; defaults to 1
+	LiveFirst      bool           // limit the backlog bytes in flight; see inflight.go
+	Schedule       []Window       // in local time; if empty, sending is always allowed
+	DailyBytes     int64          // budget per local day, exceeded by at most one batch; 0 means no limit
+	RampUp         bool           // start slowly after a long uplink outage; see RampAfter
 
-	// Load returns the Memory that was saved last, also by an earlier process; nil: none is kept.
-	// Save is called from a goroutine of its own, at most once in SaveInterval, and by Close. If
-	// durable is true, the Memory must be on flash when Save returns.
+	// Load returns the most recently saved state, which may be from an earlier process. If it is nil, no
+	// state is restored. Save is called from its own goroutine, at most once per SaveInterval, and by Close.
+	// If durable is true, the state must be on disk when Save returns.
 	Load func() Memory
 	Save func(m Memory, durable bool)
-	// Uplink returns whether the uplink is up, and since when. It is called about once a second,
-	// and must not block; nil: Up has to be called.
+	// Uplink reports whether the uplink is up, and since when. It is called about once a second and must not
+	// block. If it is nil, the caller has to call [Limiter.Up] instead.
 	Uplink func() (since time.Time, up bool)
 
-	// Wire returns how many bytes this gateway has written to the link and read from it. It must
-	// not block. It must include a batch before the answer to the batch arrives.
-	// nil: the limiter counts the bytes it granted.
+	// Wire returns how many bytes this gateway has written to and read from the link. It must not block, and
+	// it must account for a batch before the response to that batch arrives. If it is nil, the limiter counts
+	// the bytes it has granted.
 	Wire func() (written, read int64)
 
-	Now  func() time.Time                      // the wall clock; nil: time.Now
-	Rand func(max time.Duration) time.Duration // nil: math/rand/v2
+	Now  func() time.Time                      // the wall clock; defaults to time.Now
+	Rand func(max time.Duration) time.Duration // defaults to math/rand/v2
 }
 
-// Limiter grants bytes of the uplink to the partitions of a gateway. It may be used by many goroutines.
-// Its only goroutines are those of timers. A nil Limiter is always open.
+// Limiter grants uplink bandwidth to the partitions of a gateway. It is safe for concurrent use, and starts
+// no goroutines other than those of its timers. A nil Limiter is always open.
 type Limiter struct {
 	cfg    Config
 	saving sync.Mutex // held while Config.Save runs
 
 	mu         sync.Mutex
 	classes    map[Class]*class
-	order      []*class // in order of their first Ask
-	unused     float64  // bytes of the cap that no class used, up to BurstTime of it
-	virtual    float64  // virtual time, see class.start
+	order      []*class // in order of first use
+	unused     float64  // bytes of the cap that no class used, up to BurstTime's worth
+	virtual    float64  // virtual time; see class.start
 	refilledAt time.Time
 	polledAt   time.Time
 	timer      *time.Timer
@@ -129,7 +131,7 @@ func New(c Config) *Limiter {
 	return g
 }
 
-// Close saves the Memory. After it the limiter neither grants nor saves.
+// Close saves the state. Afterwards the limiter neither grants nor saves.
 func (l *Limiter) Close() {
 	if l == nil {
 		return
@@ -144,9 +146,9 @@ func (l *Limiter) Close() {
 	l.save(true)
 }
 
-// PreferredBytes returns the size of a batch that suits the limits: what the cap allows in the time d, and no more than
-// the rest of the daily budget. A larger batch would leave as a burst, or exceed the budget by more. It returns 0 if
-// there are no limits.
+// PreferredBytes returns a batch size that suits the limits: what the cap allows within d, but no more than
+// the remaining daily budget. A larger batch would be sent as a burst, or overshoot the budget further. It
+// returns 0 if there are no limits.
 func (l *Limiter) PreferredBytes(d time.Duration) int {
 	if l == nil {
 		return 0
@@ -166,7 +168,7 @@ func (l *Limiter) PreferredBytes(d time.Duration) int {
 	return int(max(n, PreferredBytesMin))
 }
 
-// serve grants all batches that may leave now, and sets the timer for the others.
+// serve grants every batch that may be sent now, and sets the timer for the rest.
 func (l *Limiter) serve(now time.Time) {
 	l.refill(now)
 	for l.isOpen(now) {
@@ -179,13 +181,13 @@ func (l *Limiter) serve(now time.Time) {
 	l.setTimer(now)
 }
 
-// isOpen reports whether schedule, daily budget and ramp allow to send.
+// isOpen reports whether the schedule, the daily budget and the ramp-up allow sending.
 func (l *Limiter) isOpen(now time.Time) bool {
 	return !l.closed && l.hours.open(&l.cfg) && !l.ramp.delays(now)
 }
 
-// poll reads the wall clock, the byte counts of the link and the state of the uplink. Unless force is
-// set, it does so at most once in pollInterval.
+// poll reads the wall clock, the link's byte counts and the uplink state. Unless force is set, it does so at
+// most once per pollInterval.
 func (l *Limiter) poll(now time.Time, force bool) {
 	if !force && now.Sub(l.polledAt) < pollInterval {
 		return
@@ -205,8 +207,8 @@ func (l *Limiter) poll(now time.Time, force bool) {
 	l.saveLater()
 }
 
-// Poll polls the wall clock and the uplink, as Ask does. Call Poll about every 5 s, so that the limiter notices changes
-// while no partition sends.
+// Poll polls the wall clock and the uplink, as [Limiter.Ask] does. Call it about every 5 s, so that the
+// limiter notices changes while no partition is sending.
 func (l *Limiter) Poll() {
 	if l == nil {
 		return
@@ -218,7 +220,7 @@ func (l *Limiter) Poll() {
 	l.serve(now)
 }
 
-// untilOpen returns how long the limiter stays closed; 0: not known.
+// untilOpen returns how long the limiter will stay closed, or 0 if that is unknown.
 func (l *Limiter) untilOpen(now time.Time) time.Duration {
 	d := max(0, l.ramp.startAt.Sub(now))
 	if at := l.hours.reopensAt(&l.cfg); !at.IsZero() {
@@ -227,7 +229,7 @@ func (l *Limiter) untilOpen(now time.Time) time.Duration {
 	return d
 }
 
-// setTimer sets the timer to the next moment at which a waiting batch may leave.
+// setTimer sets the timer for the next time at which a queued batch may be sent.
 func (l *Limiter) setTimer(now time.Time) {
 	if l.closed || !l.anyWaiting() {
 		return
@@ -239,7 +241,7 @@ func (l *Limiter) setTimer(now time.Time) {
 			d = step
 		}
 		if d == 0 {
-			return // only the limit in flight holds batches back: the next answer calls serve
+			return // only the in-flight limit is blocking batches, and the next response will call serve
 		}
 	} else {
 		d = recheckInterval

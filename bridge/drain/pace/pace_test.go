@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// sender sends batches of one class, one after the other, as a partition does.
+// sender sends batches of one class one after another, as a partition does.
 type sender struct {
 	class Class
 	size  int
@@ -48,7 +48,7 @@ func wantNear(t *testing.T, name string, got, want, tolerance float64) {
 	}
 }
 
-// The cap holds for small batches, and for batches that take many seconds of it.
+// The cap holds both for small batches and for batches that take many seconds at that rate.
 func TestCap(t *testing.T) {
 	for _, test := range []struct {
 		rate int64
@@ -73,8 +73,8 @@ func TestCap(t *testing.T) {
 	}
 }
 
-// Busy classes share the cap by weight, whatever the size of their batches. The share of an idle class
-// goes to the others.
+// Busy classes share the cap by weight, regardless of their batch sizes. An idle class's share goes to the
+// others.
 func TestShares(t *testing.T) {
 	weights := map[string]int{"alarm": 5, "normal": 3, "bulk": 1}
 	all := func(sizes ...int) (senders []*sender) {
@@ -123,7 +123,7 @@ func TestNoStarvation(t *testing.T) {
 	}
 }
 
-// Live records don't wait for a batch of the backlog that takes 50 s of the cap.
+// Live records don't wait for a backlog batch that takes 50 s at the cap.
 func TestLiveIsNotBehindBackfill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(Config{BytesPerSecond: 20_000, LiveFirst: true})
@@ -148,7 +148,7 @@ func TestLiveIsNotBehindBackfill(t *testing.T) {
 	})
 }
 
-// A waiting Pass can be cancelled. Cancelling a granted one returns its bytes.
+// A pending reservation can be canceled. Canceling a granted one refunds its bytes.
 func TestCancel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(Config{BytesPerSecond: 1000, DailyBytes: 1 << 40})
@@ -163,10 +163,10 @@ func TestCancel(t *testing.T) {
 			t.Errorf("unexpected status %+v", s)
 		}
 		start := time.Now()
-		first.Cancel() // returns 10 s of the cap
+		first.Cancel() // refunds 10 s of the cap
 		<-third.Granted()
 		if d := time.Since(start); d > 10*time.Millisecond {
-			t.Errorf("the next batch waited for %s: the bytes of the cancelled one were not returned", d)
+			t.Errorf("the next batch waited for %s: the bytes of the canceled one were not refunded", d)
 		}
 		third.Done()
 		third.Cancel()
@@ -176,8 +176,8 @@ func TestCancel(t *testing.T) {
 	})
 }
 
-// On a fast link a timer fires later than the next batch could leave. Each class keeps its share all the
-// same.
+// On a fast link, the timer fires after the next batch could have been sent. Each class still keeps its
+// share.
 func TestSharesOfAFastLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate, d = 100_000_000, 2 * time.Second
@@ -190,7 +190,7 @@ func TestSharesOfAFastLink(t *testing.T) {
 	})
 }
 
-// The unused part of the cap can be used later, up to BurstTime of it.
+// Up to BurstTime's worth of unused capacity can be used later.
 func TestBurst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(Config{BytesPerSecond: 100_000})
@@ -233,7 +233,7 @@ func TestNilLimiter(t *testing.T) {
 	}
 }
 
-// Classes beyond ClassesMax count as the first one.
+// Classes beyond ClassesMax are treated as the first one.
 func TestClassesMax(t *testing.T) {
 	g := New(Config{})
 	for i := range 2 * ClassesMax {

@@ -2,10 +2,10 @@ package pace
 
 import "time"
 
-// Pass is a request for bytes of the uplink.
+// Pass is a request for uplink bandwidth.
 type Pass struct {
 	granted chan struct{}
-	limiter *Limiter // nil: of a nil Limiter
+	limiter *Limiter // nil if it was made on a nil Limiter
 	class   *class
 	bytes   int
 	state   passState // guarded by limiter.mu
@@ -20,17 +20,17 @@ const (
 	ended // by Done, Lost or Cancel
 )
 
-// closedChan is the channel of a Pass that is granted at once.
+// closedChan is the channel of a reservation that is granted immediately.
 var closedChan = func() chan struct{} {
 	c := make(chan struct{})
 	close(c)
 	return c
 }()
 
-// nilLimiterPass is the Pass of a nil Limiter.
+// nilLimiterPass is the reservation that a nil Limiter returns.
 var nilLimiterPass = &Pass{granted: closedChan}
 
-// Ask requests n bytes. Each Pass must be ended with Done, Lost or Cancel.
+// Ask requests n bytes. The caller must eventually call Done, Lost or Cancel on the result.
 func (l *Limiter) Ask(c Class, n int) *Pass {
 	if l == nil {
 		return nilLimiterPass
@@ -50,17 +50,17 @@ func (l *Limiter) Ask(c Class, n int) *Pass {
 	return p
 }
 
-// Granted returns a channel that is closed when the bytes may leave.
+// Granted returns a channel that is closed when the bytes may be sent.
 func (p *Pass) Granted() <-chan struct{} { return p.granted }
 
-// Done reports that the centre has answered.
+// Done reports that the upstream has responded.
 func (p *Pass) Done() { p.end(true, false) }
 
-// Lost reports that the bytes were sent, and that no answer will come.
+// Lost reports that the bytes were sent but no response will arrive.
 func (p *Pass) Lost() { p.end(false, false) }
 
-// Cancel withdraws the request, or returns bytes that were granted and not sent.
-// Of Done, Lost and Cancel only the first call counts.
+// Cancel withdraws the request, or gives back bytes that were granted but not sent. Only the first call to
+// Done, Lost or Cancel has any effect.
 func (p *Pass) Cancel() { p.end(false, true) }
 
 func (p *Pass) end(answered, unsent bool) {

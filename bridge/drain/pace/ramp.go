@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// After a long outage of the uplink the limiter starts slowly. A thousand gateways may come back at the
-// same moment, each with a backlog.
+// After a long uplink outage the limiter starts slowly, because a thousand gateways may reconnect at the same
+// moment, each with a backlog.
 const (
-	// RampAfter is the shortest outage that is followed by a ramp-up.
+	// RampAfter is the shortest outage that triggers a ramp-up.
 	RampAfter = time.Hour
-	// RampStart is the first rate, in bytes per second. The rate doubles every RampStep until it
-	// reaches the cap, or RampEnd.
+	// RampStart is the initial rate, in bytes per second. The rate doubles every RampStep until it reaches
+	// the cap, or RampEnd.
 	RampStart = 256 << 10
 	RampStep  = 10 * time.Second
 	RampEnd   = 1 << 30
@@ -22,17 +22,17 @@ const (
 
 // ramp is a cap that rises after an outage.
 type ramp struct {
-	rate        int64     // bytes per second; 0: no ramp-up is under way
+	rate        int64     // bytes per second, or 0 if no ramp-up is in progress
 	next        time.Time // when the rate doubles
 	startAt     time.Time // end of the random delay
-	upAt        time.Time // when the uplink was last seen up; wall clock; zero: never
+	upAt        time.Time // wall-clock time at which the uplink was last seen up; zero if never
 	fromEarlier bool      // upAt was saved by an earlier process
 }
 
 func (r *ramp) load(upAt time.Time) { r.upAt, r.fromEarlier = upAt, !upAt.IsZero() }
 
-// markUp notes that the uplink is up, and returns the length of the outage before. After a restart
-// without a set clock the length is not known. The outage then counts as long.
+// markUp records that the uplink is up and returns the length of the preceding outage. After a restart with
+// an unset clock the length is unknown, and the outage is assumed to have been long.
 func (r *ramp) markUp(since, wall time.Time, clockSet bool) time.Duration {
 	upAt, fromEarlier := r.upAt, r.fromEarlier
 	r.upAt, r.fromEarlier = wall, false
@@ -45,8 +45,8 @@ func (r *ramp) markUp(since, wall time.Time, clockSet bool) time.Duration {
 	return max(0, since.Sub(upAt))
 }
 
-// Up reports to the limiter that the uplink is up again, after an outage of this length. With
-// Config.Uplink this call is not needed.
+// Up tells the limiter that the uplink is back after an outage of the given length. It is not needed if
+// Config.Uplink is set.
 func (l *Limiter) Up(outage time.Duration) {
 	if l == nil {
 		return
@@ -73,7 +73,7 @@ func (l *Limiter) rampAfter(outage time.Duration, now time.Time) {
 	r.rate, r.next = RampStart, r.startAt.Add(RampStep)
 }
 
-// delays reports whether the random delay still runs.
+// delays reports whether the random delay is still running.
 func (r *ramp) delays(now time.Time) bool { return now.Before(r.startAt) }
 
 // advance doubles the rate for each RampStep that has passed. The ramp-up ends at limit.
@@ -87,7 +87,7 @@ func (r *ramp) advance(now time.Time, limit int64) {
 	}
 }
 
-// untilStep returns the time until the rate doubles; 0: it does not.
+// untilStep returns the time until the rate next doubles, or 0 if no ramp-up is in progress.
 func (r *ramp) untilStep(now time.Time) time.Duration {
 	if r.rate == 0 {
 		return 0
@@ -95,7 +95,7 @@ func (r *ramp) untilStep(now time.Time) time.Duration {
 	return max(timerMin, r.next.Sub(now))
 }
 
-// rate returns the current cap, in bytes per second; 0: none.
+// rate returns the current cap in bytes per second, or 0 if there is none.
 func (l *Limiter) rate() int64 {
 	limit, ramp := l.cfg.BytesPerSecond, l.ramp.rate
 	if limit == 0 || ramp > 0 && ramp < limit {

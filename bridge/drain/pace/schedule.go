@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// Window is a time window of each day, in local time. It includes From, but not To, and may reach over
-// midnight.
+// Window is a daily time window, in local time. It includes From but not To, and may span midnight.
 type Window struct{ From, To Minute }
 
-// Minute is a time of day, counted in minutes from midnight: 0 to 1440.
+// Minute is a time of day in minutes since midnight, from 0 to 1440.
 type Minute int16
 
 const minutesPerDay = 24 * 60
 
-// ParseWindow parses a window like "02:00-05:00" or "22:30-06:00". "00:00-24:00" is the whole day.
+// ParseWindow parses a window such as "02:00-05:00" or "22:30-06:00". "00:00-24:00" is the whole day. It
+// returns an error if s is malformed or the window is empty.
 func ParseWindow(s string) (Window, error) {
 	bad := fmt.Errorf("%q is not a time window, such as \"02:00-05:00\", or \"22:00-06:00\" over midnight", s)
 	from, to, ok := strings.Cut(strings.ReplaceAll(s, " ", ""), "-")
@@ -31,7 +31,7 @@ func ParseWindow(s string) (Window, error) {
 	return w, nil
 }
 
-// parseMinute parses a time of day like "hh:mm". It returns -1 if s is not one.
+// parseMinute parses a time of day in the form "hh:mm". It returns -1 if s is invalid.
 func parseMinute(s string) Minute {
 	hour, minute, ok := strings.Cut(s, ":")
 	h, err := strconv.ParseUint(hour, 10, 8)
@@ -42,7 +42,7 @@ func parseMinute(s string) Minute {
 	return Minute(h*60 + m)
 }
 
-// String returns the window in the format of ParseWindow.
+// String returns the window in the format that ParseWindow accepts.
 func (w Window) String() string { return w.From.String() + "-" + w.To.String() }
 
 // String returns the time of day as "hh:mm".
@@ -55,19 +55,20 @@ func (w Window) contains(m Minute) bool {
 	return w.From <= m || m < w.To
 }
 
-// schedule has the windows in which the uplink may be used; empty: always. Windows may overlap.
+// schedule lists the windows in which the uplink may be used. An empty schedule is always open. Windows may
+// overlap.
 type schedule []Window
 
-// at returns whether the schedule is open at now, and when that changes next; the zero time: never.
+// at reports whether the schedule is open at now, and when that next changes. until is zero if it never does.
 //
-// Windows follow the local clock when summer time begins or ends. A window that begins or ends in the
+// Windows follow the local clock across daylight saving time transitions. A window that starts or ends in the
 // skipped hour does so when the clock jumps. A window in the repeated hour is open twice.
 func (s schedule) at(now time.Time) (open bool, until time.Time) {
 	if len(s) == 0 {
 		return true, time.Time{}
 	}
 	open = s.contains(now)
-	// The state can only change where a window begins or ends.
+	// The state can only change at the start or end of a window.
 	for day := range 3 {
 		for _, w := range s {
 			for _, m := range [2]Minute{w.From, w.To} {
@@ -86,7 +87,7 @@ func (s schedule) contains(t time.Time) bool {
 	return slices.ContainsFunc(s, func(w Window) bool { return w.contains(m) })
 }
 
-// onDay returns the time of day m, days after the day of now, in the zone of now.
+// onDay returns time of day m, the given number of days after now, in now's time zone.
 func onDay(now time.Time, days int, m Minute) time.Time {
 	y, month, d := now.Date()
 	return time.Date(y, month, d+days, int(m)/60, int(m)%60, 0, 0, now.Location())

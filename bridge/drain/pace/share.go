@@ -9,13 +9,13 @@ import (
 type class struct {
 	Class
 	weight     float64
-	deficit    float64 // bytes by which the token bucket is below zero; negative: it holds tokens
-	start      float64 // virtual time at which the next batch begins
-	queue      []*Pass // waiting, in the order of Ask
-	waiting    int64   // bytes of queue
+	deficit    float64 // how far the token bucket is below zero, in bytes; negative if it holds tokens
+	start      float64 // virtual time at which the next batch starts
+	queue      []*Pass // pending reservations, oldest first
+	waiting    int64   // total bytes in queue
 	sent       int64   // bytes granted
-	recent     float64 // bytes granted, halved at each charge by chargeRecent
-	unanswered int64   // bytes granted and not answered
+	recent     float64 // bytes granted, halved on each call to chargeRecent
+	unanswered int64   // bytes granted and awaiting a response
 }
 
 func (l *Limiter) class(c Class) *class {
@@ -42,7 +42,7 @@ func (c *class) push(p *Pass) {
 
 func (c *class) pop() *Pass {
 	p := c.queue[0]
-	c.queue = slices.Delete(c.queue, 0, 1) // not c.queue[1:], which would allocate at the next push
+	c.queue = slices.Delete(c.queue, 0, 1) // c.queue[1:] would make the next push allocate
 	c.waiting -= int64(p.bytes)
 	return p
 }
@@ -58,9 +58,9 @@ func (l *Limiter) anyWaiting() bool {
 	return slices.ContainsFunc(l.order, func(c *class) bool { return len(c.queue) > 0 })
 }
 
-// next returns the class that may send next; nil: none. If several may send, it is the one with the
-// earliest virtual start: start-time fair queueing (Goyal, Vin and Cheng, 1996). Without a cap there
-// are no deficits, and this order alone divides the link.
+// next returns the class that may send next, or nil. If several are eligible, it picks the one with the
+// earliest virtual start time, as in start-time fair queueing (Goyal, Vin and Cheng, 1996). Without a cap
+// there are no deficits, and this ordering is all that divides the link.
 func (l *Limiter) next() *class {
 	var best *class
 	for _, c := range l.order {
@@ -71,7 +71,7 @@ func (l *Limiter) next() *class {
 	return best
 }
 
-// charge takes n bytes from the unused part of the cap, and the rest from the class's bucket.
+// charge takes n bytes from the unused capacity first, and the remainder from the class's bucket.
 func (l *Limiter) charge(c *class, n int) {
 	l.virtual = max(l.virtual, c.start)
 	c.start = l.virtual + float64(n)/c.weight
@@ -83,8 +83,9 @@ func (l *Limiter) charge(c *class, n int) {
 	c.deficit += float64(n) - free
 }
 
-// refill divides the cap's bytes since the last call among the buckets. They are no rate.Limiters, since each one's rate depends on
-// the others, and a batch of any size has to leave a deficit.
+// refill distributes the bytes that the cap has accrued since the last call among the buckets. The buckets
+// are not rate.Limiters, because each one's rate depends on the others, and a batch of any size must be able
+// to leave a deficit.
 func (l *Limiter) refill(now time.Time) {
 	elapsed := now.Sub(l.refilledAt)
 	l.refilledAt = now
@@ -99,7 +100,7 @@ func (l *Limiter) refill(now time.Time) {
 	}
 	burst := rate * BurstTime.Seconds()
 	budget := rate * elapsed.Seconds()
-	// Each round refills all buckets by weight, until one is full. The next round divides the rest
+	// Each iteration refills all buckets by weight until one is full. The next one divides the remainder
 	// among the others.
 	for range ClassesMax {
 		sum, least := l.demand(burst)
@@ -117,8 +118,8 @@ func (l *Limiter) refill(now time.Time) {
 	l.unused = min(l.unused+budget, burst)
 }
 
-// room returns how many bytes the bucket can take. While the class waits, its bucket may hold up to
-// burst bytes. So the class keeps its share even if the timer fires late.
+// room returns how many more bytes the bucket can hold. While the class has batches queued, its bucket may
+// hold up to burst bytes, so that it keeps its share even if the timer fires late.
 func (c *class) room(burst float64) float64 {
 	room := c.deficit
 	if len(c.queue) > 0 {
@@ -130,8 +131,8 @@ func (c *class) room(burst float64) float64 {
 	return room
 }
 
-// demand returns the sum of the weights of all classes with room in their buckets, and the least room
-// per weight among them.
+// demand returns the total weight of the classes whose buckets are not full, and the smallest free capacity
+// per unit of weight among them.
 func (l *Limiter) demand(burst float64) (sum, least float64) {
 	for _, c := range l.order {
 		if room := c.room(burst); room > 0 {
@@ -144,8 +145,8 @@ func (l *Limiter) demand(burst float64) (sum, least float64) {
 	return sum, least
 }
 
-// untilRefilled returns how long it takes until the next class is without a deficit, if the shares stay
-// as they are; 0: no class has one.
+// untilRefilled returns how long it will take for the next class to clear its deficit if the shares don't
+// change, or 0 if no class has a deficit.
 func (l *Limiter) untilRefilled() time.Duration {
 	rate := float64(l.rate())
 	if rate == 0 {

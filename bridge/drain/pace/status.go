@@ -13,15 +13,15 @@ const (
 type Status struct {
 	Open           bool          `json:"open"`
 	Why            string        `json:"why,omitempty"`              // ClosedHours, ClosedBudget or ClosedRamp
-	Until          time.Time     `json:"until,omitzero"`             // wall clock; zero: open, or not known
-	ClockUnset     bool          `json:"clock_unset,omitempty"`      // the schedule is ignored, and a day is 24 hours of running
-	Schedule       []string      `json:"schedule,omitempty"`         // windows of local time
-	BytesToday     int64         `json:"bytes_today"`                // counted for the daily budget
-	DailyBytes     int64         `json:"daily_bytes,omitempty"`      // the daily budget; 0: no limit
-	BytesPerSecond int64         `json:"bytes_per_second,omitempty"` // the current cap; 0: none
-	Ramping        bool          `json:"ramping,omitempty"`          // the cap rises after an outage
+	Until          time.Time     `json:"until,omitzero"`             // wall-clock time of reopening; zero if open or unknown
+	ClockUnset     bool          `json:"clock_unset,omitempty"`      // the schedule is ignored, and a day is 24 hours of uptime
+	Schedule       []string      `json:"schedule,omitempty"`         // windows in local time
+	BytesToday     int64         `json:"bytes_today"`                // counted against the daily budget
+	DailyBytes     int64         `json:"daily_bytes,omitempty"`      // the daily budget, or 0 for no limit
+	BytesPerSecond int64         `json:"bytes_per_second,omitempty"` // the current cap, or 0 for none
+	Ramping        bool          `json:"ramping,omitempty"`          // the cap is ramping up after an outage
 	Unanswered     int64         `json:"unanswered_bytes"`
-	BackfillMax    int64         `json:"backfill_unanswered_max,omitempty"` // with LiveFirst, the limit of the backlog in flight; 0: one batch
+	BackfillMax    int64         `json:"backfill_unanswered_max,omitempty"` // with LiveFirst, the limit on backlog bytes in flight; 0 means one batch
 	Classes        []ClassStatus `json:"classes,omitempty"`
 }
 
@@ -40,7 +40,7 @@ func (s *Status) Limits() bool {
 	return !s.Open || s.BytesPerSecond > 0 || s.DailyBytes > 0 || len(s.Schedule) > 0
 }
 
-// IsSpent reports whether the daily budget is used up.
+// IsSpent reports whether the daily budget is exhausted.
 func (s *Status) IsSpent() bool { return s.DailyBytes > 0 && s.BytesToday >= s.DailyBytes }
 
 // Status returns the state of the limiter. A nil Limiter is open.
@@ -76,7 +76,7 @@ func (l *Limiter) Status() Status {
 	return s
 }
 
-// why returns the reason why the limiter is closed, and when it opens; the zero time: not known.
+// why returns the reason the limiter is closed and when it will open, or the zero time if that is unknown.
 func (l *Limiter) why(now time.Time) (string, time.Time) {
 	switch h := &l.hours; {
 	case !h.inside:

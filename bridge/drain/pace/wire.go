@@ -1,16 +1,16 @@
 package pace
 
-// More bytes go over the link than the limiter grants: packet headers, TLS, retransmissions and other requests. Some sinks
-// also send the records of a compressed batch uncompressed. If Config.Wire is set, the limiter charges the
-// excess to the classes that sent recently. The daily budget counts both directions.
+// The link carries more bytes than the limiter grants: packet headers, TLS, retransmissions and other
+// requests. Some sinks also send the records of a compressed batch uncompressed. If Config.Wire is set, the
+// limiter charges the excess to the classes that have sent recently. The daily budget counts both directions.
 
 // wire compares the bytes on the link with the bytes granted.
 type wire struct {
 	written, read int64 // last result of Config.Wire
-	excess        int64 // bytes written that were neither granted nor charged yet
+	excess        int64 // bytes written that have been neither granted nor charged yet
 }
 
-// chargeWire charges the bytes that went over the link since the last call.
+// chargeWire charges for the bytes that have crossed the link since the last call.
 func (l *Limiter) chargeWire() {
 	if l.cfg.Wire == nil {
 		return

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// A sink writes five times the granted bytes, because it sends records uncompressed. Cap and daily budget hold for the
-// written bytes.
+// A sink writes five times the granted bytes because it sends records uncompressed. The cap and the daily
+// budget apply to the bytes written.
 func TestWireIsCharged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate, d, factor = 10_000, 10 * time.Minute, 5
@@ -57,7 +57,7 @@ func TestWireLost(t *testing.T) {
 		one, two := g.Ask(Class{}, 1000), g.Ask(Class{}, 1000)
 		written.Add(500)
 		if s := g.Status(); s.BytesToday != 2000 {
-			t.Errorf("before the answers: %d bytes were counted, want 2000", s.BytesToday)
+			t.Errorf("before the responses: %d bytes were counted, want 2000", s.BytesToday)
 		}
 		one.Lost()
 		two.Lost()

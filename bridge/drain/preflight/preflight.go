@@ -1,8 +1,8 @@
-// Package preflight has what the checks of all kinds of upstream share: their [Report], and a [Trace] that tells at which
-// step a connection has failed. `cistern check` prints the report.
+// Package preflight contains what the checks for all kinds of upstream have in common: their [Report], and a
+// [Trace] that determines at which step a connection failed. `cistern check` prints the report.
 //
-// A check connects with the sink's own code, so it fails where the drain would. It writes and creates nothing upstream, and
-// what it can't find out that way is [Unknown].
+// A check connects using the sink's own code, so it fails wherever the drain would. It neither writes nor
+// creates anything upstream, and reports whatever it can't determine that way as [Unknown].
 package preflight
 
 import "slices"
@@ -13,14 +13,15 @@ type Result uint8
 // The results, from best to worst.
 const (
 	OK      Result = iota
-	Unknown        // the upstream does not tell
+	Unknown        // the upstream does not reveal it
 	Warning        // it works, but with a weaker guarantee or a limit
 	Failed         // something that is configured does not work
 )
 
 func (r Result) String() string { return [...]string{"ok", "unknown", "warning", "FAILED"}[r] }
 
-// Finding is one step of a check. Its texts may quote the upstream, so they need escaping for a terminal.
+// Finding is the result of one step of a check. Its text may quote the upstream, so it must be escaped before
+// it is printed to a terminal.
 type Finding struct {
 	Result  Result
 	Subject string // such as "TLS" or "topic mqtt"
@@ -31,17 +32,17 @@ type Finding struct {
 // Report is the result of a check.
 type Report struct {
 	Findings []Finding
-	// Guarantee says in whole sentences how records are delivered to this upstream.
+	// Guarantee describes, in complete sentences, how records are delivered to this upstream.
 	Guarantee string
 }
 
-// Unreachable is the guarantee of an upstream that can't be connected to.
+// Unreachable is the guarantee for an upstream that can't be reached.
 const Unreachable = "unknown, since the upstream can't be used. Records wait on disk until it can."
 
-// LiveFirst is the sentence that a guarantee has with drain.OrderLiveFirst.
+// LiveFirst is the sentence that is added to a guarantee with drain.OrderLiveFirst.
 const LiveFirst = `With order = "live_first", new records overtake the backlog of an outage.`
 
-// Worst returns the worst result of some findings, or OK if there are none.
+// Worst returns the worst result among findings, or OK if there are none.
 func Worst(findings []Finding) Result {
 	if len(findings) == 0 {
 		return OK

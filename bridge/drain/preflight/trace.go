@@ -19,10 +19,10 @@ import (
 // DialFunc opens a TCP connection.
 type DialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Trace watches the connections to one server. Set the exported fields, connect with the results of Dial and TLS, and then
-// call Passed or Failure.
+// Trace observes the connections to one server. Set the exported fields, connect using the functions that
+// Dial and TLS return, and then call Passed or Failure.
 type Trace struct {
-	Section  string // of the configuration, such as "uplink.kafka"
+	Section  string // config section, such as "uplink.kafka"
 	ViaProxy bool   // a proxy resolves the name and connects
 
 	mu      sync.Mutex
@@ -30,15 +30,15 @@ type Trace struct {
 	last    attempt
 }
 
-// attempt is how far a connection has come.
+// attempt records how far a connection attempt got.
 type attempt struct {
 	address string // empty if nothing was dialed
 	dialErr error
-	remote  net.Addr             // nil without a TCP connection
+	remote  net.Addr             // nil if there is no TCP connection
 	tls     *tls.ConnectionState // nil until the server's certificate is verified
 }
 
-// Dial returns a function that calls dial, or a net.Dialer if that is nil.
+// Dial wraps dial so that its attempts are traced. If dial is nil, a net.Dialer is used.
 func (t *Trace) Dial(dial DialFunc) DialFunc {
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
@@ -61,7 +61,8 @@ func (t *Trace) set(a attempt) {
 	t.last = a
 }
 
-// TLS returns a function with the same settings as config. Both may be nil, or return nil, for no TLS.
+// TLS wraps config so that its handshakes are traced. If config is nil or returns nil, TLS is off and config
+// is returned unchanged.
 func (t *Trace) TLS(config func() *tls.Config) func() *tls.Config {
 	if config == nil || config() == nil {
 		return config
@@ -85,14 +86,14 @@ func (t *Trace) TLS(config func() *tls.Config) func() *tls.Config {
 	}
 }
 
-// HasTLS reports whether the last connection has verified the server's certificate.
+// HasTLS reports whether the last connection verified the server's certificate.
 func (t *Trace) HasTLS() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.last.tls != nil
 }
 
-// Subjects of the steps of a connection.
+// The subjects of the connection setup steps.
 const (
 	DNS            = "DNS"
 	Connection     = "connection"
@@ -100,8 +101,8 @@ const (
 	Authentication = "authentication"
 )
 
-// Passed returns the steps before authentication that the last connection has passed. failure is the result of Failure, or
-// nil.
+// Passed returns the steps before authentication that the last connection passed. failure is the result of
+// Failure, or nil.
 func (t *Trace) Passed(failure *Finding) (passed []Finding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -135,8 +136,9 @@ func (t *Trace) Passed(failure *Finding) (passed []Finding) {
 	return passed
 }
 
-// Failure returns the step at which the last connection has failed with err. The caller gives what only the protocol can
-// tell: step is TLS, Authentication or Connection; fix is the sink's advice, or empty.
+// Failure returns a finding for the step at which the last connection failed with err. The caller supplies
+// what only the protocol can tell: step is TLS, Authentication or Connection, and fix is the sink's hint, if
+// it has one.
 func (t *Trace) Failure(err error, step, fix string) *Finding {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -148,7 +150,7 @@ func (t *Trace) Failure(err error, step, fix string) *Finding {
 	credentials := fmt.Sprintf("check the credentials in [%s]", t.Section)
 	isTimeout := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
 	switch {
-	case a.address == "": // a token is requested before the dial
+	case a.address == "": // a token is requested before dialing
 		return failed(Authentication, fix, credentials)
 	case errors.As(a.dialErr, new(*net.DNSError)):
 		return failed(DNS, fmt.Sprintf("check the name in [%s], the name servers in /etc/resolv.conf, and that the link is up", t.Section))
@@ -169,7 +171,7 @@ func (t *Trace) Failure(err error, step, fix string) *Finding {
 	return failed(step, fix, fmt.Sprintf("check the address in [%s], and read the broker's log", t.Section))
 }
 
-// RoundTrip returns the finding for the measured time of a small request.
+// RoundTrip returns the finding for the measured latency of a small request.
 func RoundTrip(d time.Duration) Finding {
 	return Finding{Subject: "round trip", Text: Milliseconds(d)}
 }

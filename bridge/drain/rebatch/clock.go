@@ -9,19 +9,20 @@ import (
 )
 
 const (
-	// A corrected time may be up to aheadMax in the future. If it is later, the known time of the boot is wrong.
+	// A corrected timestamp may be up to aheadMax in the future. Anything later means that the recorded boot
+	// time is wrong.
 	aheadMax = time.Minute
-	// clocksMax is the maximum number of stored clocks. A gateway has one for each of its processes, and on a site
-	// also one for each partition.
+	// clocksMax is the maximum number of cached clocks. A gateway has one for each of its processes and, in a
+	// site, one for each partition as well.
 	clocksMax = 1024
 )
 
-// Correct corrects the times of records that were stored before the clock was set, in all batches of run.
-// Only headers change, since the times of records are relative to the header's base
-// timestamp. If the time of the boot is not known, a batch stays as it is, with Header.ClockUnset.
+// Correct fixes, in place, the timestamps of the records in run that were stored before the clock was set.
+// Only batch headers change, because record timestamps are relative to the header's base timestamp. If the
+// boot time is unknown, the batch is left unchanged, with Header.ClockUnset still set.
 //
-// Batches have the id of their clock, so only one batch of each clock is decompressed. A batch without an id is
-// always decompressed.
+// Batches carry the ID of their clock, so only one batch per clock has to be decompressed. A batch without an
+// ID is always decompressed.
 func (s *Shaper) Correct(run []byte) {
 	if s == nil {
 		return
@@ -49,7 +50,7 @@ func (s *Shaper) correct(b []byte, h *batch.Header) {
 		return
 	}
 	shift := bootAt - c.timeAtBoot
-	// If the present time is before that boot, the clock is not set now either.
+	// If the current time is before that boot, the clock is still unset.
 	now := s.cfg.Now().UnixMilli()
 	if now >= bootAt && h.MaxTimestamp+shift > now+aheadMax.Milliseconds() {
 		s.logUncorrected(&s.loggedFuture, "the corrected times would be in the future", h)
@@ -61,7 +62,7 @@ func (s *Shaper) correct(b []byte, h *batch.Header) {
 	}
 }
 
-// logUncorrected logs that times can't be corrected, once for each reason.
+// logUncorrected logs that timestamps can't be corrected, once per reason.
 func (s *Shaper) logUncorrected(logged *atomic.Bool, reason string, h *batch.Header) {
 	if logged.Swap(true) {
 		return
@@ -70,8 +71,8 @@ func (s *Shaper) logUncorrected(logged *atomic.Bool, reason string, h *batch.Hea
 		"first_offset", h.BaseOffset, "last_offset", h.LastOffset(), "first_time_ms", h.BaseTimestamp)
 }
 
-// readClock decodes the first record of b, and returns its clock. A damaged batch may have none. The centre refuses it
-// later.
+// readClock decodes the first record of b and returns its clock. A damaged batch may not yield one; the
+// upstream will reject it later.
 func (s *Shaper) readClock(b []byte, h *batch.Header) (c clock) {
 	w := s.workers.get()
 	defer s.workers.put(w)
@@ -95,10 +96,10 @@ func (s *Shaper) readClock(b []byte, h *batch.Header) (c clock) {
 // clock is the wall clock of a gateway before it was set.
 type clock struct {
 	boot       string
-	timeAtBoot int64 // the time that the clock showed at that boot, in ms since 1970
+	timeAtBoot int64 // the time that the clock showed at that boot, in Unix milliseconds
 }
 
-// clocks stores clocks by the id in the batch headers.
+// clocks caches clocks by the ID in the batch header.
 type clocks struct {
 	mu   sync.Mutex
 	byID map[batch.ClockID]clock
@@ -115,7 +116,7 @@ func (c *clocks) find(h *batch.Header) (clock, bool) {
 	return found, ok
 }
 
-// add adds a clock. If there are clocksMax, it replaces one of them.
+// add caches a clock, evicting an arbitrary one if there are already clocksMax.
 func (c *clocks) add(id batch.ClockID, one clock) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Records were stored before the clock was set. Their pieces have the correct times, merged or not, and are otherwise
-// unchanged.
+// Records that were stored before the clock was set are sent with correct timestamps, whether or not they are
+// merged, and are otherwise unchanged.
 func TestTimesAreCorrected(t *testing.T) {
 	want := readings(0, 30)
 	taken := unsetClock(want, boot, 12_345)
@@ -37,7 +37,7 @@ func TestTimesAreCorrected(t *testing.T) {
 	}
 }
 
-// Times that can't be corrected don't change. The log has the reason once.
+// Timestamps that can't be corrected are left unchanged, and the reason is logged once.
 func TestUncorrectedTimes(t *testing.T) {
 	marked := unsetClock(readings(0, 3), boot, 0)
 	strange := unsetClock(readings(0, 3), "other", 0)
@@ -47,7 +47,7 @@ func TestUncorrectedTimes(t *testing.T) {
 		records []batch.Record
 		bootAt  int64
 		now     int64
-		want    string // reason in the log; "": the times are corrected
+		want    string // the logged reason, or "" if the timestamps are corrected
 	}{
 		"known boot":                       {marked, bootAt, now, ""},
 		"unknown boot":                     {strange, bootAt, now, "the time of that boot is not known"},
@@ -79,8 +79,8 @@ func TestUncorrectedTimes(t *testing.T) {
 	}
 }
 
-// Only one batch of each clock is decompressed. After it, even damaged batches of the same clock get correct times. Each
-// clock has its own correction.
+// Only one batch per clock is decompressed. After that, even damaged batches with the same clock get correct
+// timestamps. Each clock has its own correction.
 func TestOneBatchOfEachClockIsRead(t *testing.T) {
 	records := readings(0, 10)
 	take := func(name string, wall int64, id batch.ClockID) []byte {
@@ -105,9 +105,9 @@ func TestOneBatchOfEachClockIsRead(t *testing.T) {
 	expect("damaged, no other batch was read", damage(one), shown(5000))
 	expect("first batch", one, right)
 	expect("damaged", damage(one), right)
-	expect("clock set by hand", take(boot, 9_000_000, batch.ClockID{Producer: -77, Number: 2}), right)
-	expect("of another process", take(boot, 700, batch.ClockID{Producer: 4711, Number: 1}), right)
-	expect("of another boot", take("other", 700, batch.ClockID{Producer: 4712, Number: 1}), shown(700))
+	expect("clock set manually", take(boot, 9_000_000, batch.ClockID{Producer: -77, Number: 2}), right)
+	expect("from another process", take(boot, 700, batch.ClockID{Producer: 4711, Number: 1}), right)
+	expect("from another boot", take("other", 700, batch.ClockID{Producer: 4712, Number: 1}), shown(700))
 	expect("without an id", take(boot, 800, batch.ClockID{Producer: 4711}), right)
 	expect("without an id, damaged", damage(take(boot, 800, batch.ClockID{Producer: 4711})), shown(800))
 
@@ -119,7 +119,8 @@ func TestOneBatchOfEachClockIsRead(t *testing.T) {
 	}
 }
 
-// unsetAt returns records that were stored later ms after those in records, before the clock was set.
+// unsetAt returns a copy of records as if they had been stored later milliseconds afterwards, before the
+// clock was set.
 func unsetAt(records []batch.Record, later int64) []batch.Record {
 	out := readings(0, len(records))
 	for i := range out {
@@ -128,8 +129,8 @@ func unsetAt(records []batch.Record, later int64) []batch.Record {
 	return unsetClock(out, boot, 0)
 }
 
-// A batch with times that can be corrected is not merged with one whose times can't, since the centre may refuse wrong
-// times.
+// A batch whose timestamps can be corrected is not merged with one whose timestamps can't, because the
+// upstream may reject wrong timestamps.
 func TestKnownAndUnknownBootsAreNotMerged(t *testing.T) {
 	var run []byte
 	for i, name := range []string{boot, boot, "other", "other", "another", boot} {
@@ -140,11 +141,11 @@ func TestKnownAndUnknownBootsAreNotMerged(t *testing.T) {
 		counts = append(counts, p.Header.Count)
 	}
 	if len(counts) != 3 || counts[0] != 10 || counts[1] != 15 || counts[2] != 5 {
-		t.Errorf("got pieces of %v records, want [10 15 5]", counts)
+		t.Errorf("got outgoing batches of %v records, want [10 15 5]", counts)
 	}
 }
 
-// Correcting the times of a damaged batch must not make its checksum valid.
+// Correcting the timestamps of a damaged batch must not make its checksum valid.
 func TestClockOfDamagedBatch(t *testing.T) {
 	for _, codec := range []metadata.Codec{metadata.CodecNone, metadata.CodecZstd} {
 		one := stored(t, codec, 0, 1, true, unsetClock(readings(0, 5), boot, 0))
@@ -153,13 +154,14 @@ func TestClockOfDamagedBatch(t *testing.T) {
 			damaged[i] ^= 4
 			p := pieces(t, New(config()), damaged, Options{})[0]
 			if _, err := batch.Verify(p.Bytes); err == nil {
-				t.Fatalf("%s: byte %d is damaged, but the piece is valid", codec, i)
+				t.Fatalf("%s: byte %d is damaged, but the outgoing batch is valid", codec, i)
 			}
 		}
 	}
 }
 
-// Some records are taken out of a batch for the quarantine. Their times can still be corrected later.
+// When records are extracted from a batch for the dead-letter queue, their timestamps can still be corrected
+// later.
 func TestPartOfBatchKeepsClock(t *testing.T) {
 	records := readings(0, 20)
 	one := withClockID(t, stored(t, metadata.CodecZstd, 100, 5, true, unsetClock(records, boot, 700)), batch.ClockID{Producer: 7, Number: 3})
@@ -174,7 +176,7 @@ func TestPartOfBatchKeepsClock(t *testing.T) {
 	}
 }
 
-// A record of a clock that was set by hand keeps its time in the header when it is retimed.
+// A record stamped by a manually set clock keeps its original time in the header when it is restamped.
 func TestOwnTimeOfUntrustedClock(t *testing.T) {
 	for at, want := range map[int64]bool{5000: false, plausibleFrom: true} {
 		builder := batch.NewBuilder(metadata.CodecNone)

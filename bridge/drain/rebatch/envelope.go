@@ -9,27 +9,28 @@ import (
 	"cistern/segstore/batch"
 )
 
-// envelope is the value of a record with Options.Envelope. docs/records.md describes it for its readers.
+// envelope is the value of a record when Options.Envelope is set. It is documented for consumers in
+// docs/records.md.
 type envelope struct {
 	Topic  string `json:"topic"`
-	Time   string `json:"time"`            // the record's own, in timeLayout
-	Clock  string `json:"clock,omitempty"` // "unset" if Time is wrong: see batch.HeaderClock
+	Time   string `json:"time"`            // the record's original timestamp, in timeLayout
+	Clock  string `json:"clock,omitempty"` // "unset" if Time is wrong; see batch.HeaderClock
 	Site   string `json:"site,omitempty"`
-	Value  any    `json:"value,omitempty"` // JSON as it is, other text as a string
+	Value  any    `json:"value,omitempty"` // JSON is embedded as is, other text as a string
 	Base64 []byte `json:"value_base64,omitempty"`
 }
 
-// timeLayout is RFC 3339 in UTC. It always has milliseconds, since some readers need one fixed layout.
+// timeLayout is RFC 3339 in UTC. It always includes milliseconds, because some consumers need a fixed layout.
 const timeLayout = "2006-01-02T15:04:05.000Z"
 
-// envelopes has the buffers for one envelope.
+// envelopes holds the buffers for encoding one envelope at a time.
 type envelopes struct {
 	text   bytes.Buffer
 	record []byte
 }
 
-// wrap returns r with its value in an envelope. The result is valid until the next call. A null value stays null, since
-// it deletes the key in a compacted topic.
+// wrap returns r with its value wrapped in an envelope. The result is valid until the next call. A null value
+// stays null, because it is a tombstone in a compacted topic.
 func (e *envelopes) wrap(r *batch.Raw, hasTime bool) (wrapped batch.Raw) {
 	topic, value := r.Fields()
 	if value == nil {
@@ -54,7 +55,7 @@ func (e *envelopes) wrap(r *batch.Raw, hasTime bool) (wrapped batch.Raw) {
 	e.text.Reset()
 	encoder := json.NewEncoder(&e.text)
 	encoder.SetEscapeHTML(false)
-	_ = encoder.Encode(&v) // can't fail: the only part that could is valid JSON
+	_ = encoder.Encode(&v) // can't fail: the only part that could is known to be valid JSON
 	wrapped, e.record = r.WithValue(e.record, bytes.TrimSuffix(e.text.Bytes(), []byte("\n")))
 	return wrapped
 }

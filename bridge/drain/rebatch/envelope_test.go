@@ -41,7 +41,7 @@ func TestEnvelope(t *testing.T) {
 	}
 }
 
-// The envelope has a record's own time if the centre gets another one, and says if the time is wrong.
+// The envelope contains a record's original time even if it is restamped, and says so if that time is wrong.
 func TestTimeInEnvelope(t *testing.T) {
 	records := []batch.Record{{Timestamp: 5000, Key: []byte("k"), Value: []byte("1")}}
 	for isUnset, want := range map[bool]string{
@@ -51,12 +51,13 @@ func TestTimeInEnvelope(t *testing.T) {
 		run := stored(t, metadata.CodecNone, 0, 1, isUnset, records)
 		got := decodeAll(t, pieces(t, nil, run, Options{Envelope: true, Times: only(1790000000000)}))[0]
 		if string(got.Value) != want || got.Timestamp != 1790000000000 {
-			t.Errorf("got %s at %d, want %s at the present time", got.Value, got.Timestamp, want)
+			t.Errorf("got %s at %d, want %s at the current time", got.Value, got.Timestamp, want)
 		}
 	}
 }
 
-// The largest payload of a stream that drains fits a Kafka topic with default limits, although base64 is a third longer.
+// The largest payload allowed on a drained stream fits in a Kafka topic with default limits, even though
+// base64 adds a third.
 func TestLargeEnvelope(t *testing.T) {
 	const topicBytesMax = 1_048_588 // the default of max.message.bytes
 	picture := make([]byte, metadata.BatchBytesMax-100)
@@ -68,6 +69,6 @@ func TestLargeEnvelope(t *testing.T) {
 		t.Errorf("got %d other bytes, %v", len(got.Base64), err)
 	}
 	if slices.ContainsFunc(all, func(p Piece) bool { return len(p.Bytes) > topicBytesMax }) {
-		t.Errorf("the piece has %d bytes, want at most %d", len(all[0].Bytes), topicBytesMax)
+		t.Errorf("the outgoing batch has %d bytes, want at most %d", len(all[0].Bytes), topicBytesMax)
 	}
 }

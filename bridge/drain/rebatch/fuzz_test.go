@@ -11,8 +11,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// FuzzNext calls Next with random bytes. If sealed is set, the checksums are corrected, since the fuzzer can't find
-// valid ones. Then all records that can be decoded must be in the pieces, unchanged.
+// FuzzNext calls Next with random bytes. If sealed is set, the checksums are fixed up, because the fuzzer
+// can't find valid ones. Every record that can be decoded must then appear unchanged in the outgoing batches.
 func FuzzNext(f *testing.F) {
 	for seed := range uint64(6) {
 		w := newStoredLog(f, newRand(seed))
@@ -48,10 +48,10 @@ func FuzzNext(f *testing.F) {
 	})
 }
 
-// checkRecords compares the records of a piece with those of the stored batches.
+// checkRecords compares the records of an outgoing batch with those of the stored batches.
 func checkRecords(t *testing.T, run []byte, p *Piece) {
 	if !p.Copied {
-		return // the run's own bytes, which checkPiece has compared
+		return // a slice of the run, which checkPiece has already compared
 	}
 	var want []batch.Record
 	for len(run) > 0 {
@@ -60,11 +60,11 @@ func checkRecords(t *testing.T, run []byte, p *Piece) {
 			t.Fatal(err)
 		}
 		if p.Used == len(one) && bytes.Equal(one[batch.HeaderLen:], p.Bytes[batch.HeaderLen:]) {
-			return // only its times were moved
+			return // only its timestamps were shifted
 		}
 		for r, err := range batch.Records(one, sectionBytesMax) {
 			if err != nil {
-				t.Fatalf("a piece contains a batch that can't be decoded: %v", err)
+				t.Fatalf("an outgoing batch was built from a batch that can't be decoded: %v", err)
 			}
 			want = append(want, r)
 		}
@@ -75,7 +75,7 @@ func checkRecords(t *testing.T, run []byte, p *Piece) {
 		t.Fatalf("%d records, want %d", len(got), len(want))
 	}
 	for i := range got {
-		// Times may have been corrected, and an id may have been added as the last header.
+		// Timestamps may have been corrected, and an ID may have been added as the last header.
 		got[i].Timestamp = want[i].Timestamp
 		got[i].Headers = got[i].Headers[:min(len(want[i].Headers), len(got[i].Headers))]
 		want[i].Offset = want[0].Offset + int64(i)
@@ -83,7 +83,7 @@ func checkRecords(t *testing.T, run []byte, p *Piece) {
 	mustEqual(t, got, want)
 }
 
-// seal corrects the checksums of a run's batches.
+// seal fixes up the checksums of the batches in run.
 func seal(run []byte) []byte {
 	run = bytes.Clone(run)
 	for rest := run; ; {

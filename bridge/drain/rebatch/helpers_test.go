@@ -13,7 +13,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// In most tests the gateway was started at bootAt, and the present time is now.
+// In most tests the gateway booted at bootAt, and the current time is now.
 const (
 	bootAt = int64(1_790_000_000_000)
 	now    = bootAt + 3_600_000
@@ -23,7 +23,7 @@ const (
 // known is a Config.BootAt that knows one boot.
 func known(name string) (int64, bool) { return bootAt, name == boot }
 
-// merging has the options that merge as much as possible.
+// merging contains the options that merge as much as possible.
 var merging = Options{Merge: Merge{Bytes: MergedBytesMax}}
 
 func config() Config {
@@ -32,7 +32,7 @@ func config() Config {
 
 func newRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 17)) }
 
-// readings returns n records like those of devices. first is the number of the first one.
+// readings returns n records that resemble device readings, numbered from first.
 func readings(first, n int) []batch.Record {
 	rng := newRand(uint64(first))
 	records := make([]batch.Record, n)
@@ -50,7 +50,7 @@ func readings(first, n int) []batch.Record {
 	return records
 }
 
-// stored returns a batch as it is on flash.
+// stored returns a batch as it is stored on disk.
 func stored(t testing.TB, codec metadata.Codec, base int64, epoch int32, unset bool, records []batch.Record) []byte {
 	t.Helper()
 	b := batch.NewBuilder(codec)
@@ -70,8 +70,8 @@ func stored(t testing.TB, codec metadata.Codec, base int64, epoch int32, unset b
 	return one
 }
 
-// unsetClock returns the records as they would be if the clock had not been set. wall is the time that the clock showed
-// at the boot, in ms.
+// unsetClock returns the records as they would be if the clock had not been set. wall is the time that the
+// clock showed at boot, in milliseconds.
 func unsetClock(records []batch.Record, boot string, wall int64) []batch.Record {
 	out := slices.Clone(records)
 	for i := range out {
@@ -82,7 +82,7 @@ func unsetClock(records []batch.Record, boot string, wall int64) []batch.Record 
 	return out
 }
 
-// withClockID returns a stored batch with an unset clock and the id of this clock.
+// withClockID returns a stored batch with an unset clock that has the given ID.
 func withClockID(t testing.TB, one []byte, id batch.ClockID) []byte {
 	t.Helper()
 	h, err := batch.ParseHeader(one)
@@ -110,7 +110,7 @@ func runOf(t testing.TB, n, size int) (run []byte, records []batch.Record) {
 	return run, records
 }
 
-// pieces makes all pieces of run, as the drain does, and checks each with checkPiece.
+// pieces builds all outgoing batches for run, as the drain does, and checks each with checkPiece.
 func pieces(t testing.TB, s *Shaper, run []byte, o Options) (all []Piece) {
 	t.Helper()
 	run = bytes.Clone(run)
@@ -137,23 +137,24 @@ func next(t testing.TB, s *Shaper, run []byte, o Options) Piece {
 	return p
 }
 
-// checkPiece checks a piece against the options and the run, except for the values of its records.
+// checkPiece checks everything about an outgoing batch except its record values against the options and the
+// run.
 func checkPiece(t testing.TB, run []byte, p *Piece, o *Options) {
 	t.Helper()
 	h, err := batch.ParseHeader(p.Bytes)
 	if err != nil || h != p.Header || h.Size() != len(p.Bytes) {
-		t.Fatalf("a piece of %d bytes has the header %+v, but Next returned %+v; %v", len(p.Bytes), h, p.Header, err)
+		t.Fatalf("an outgoing batch of %d bytes has the header %+v, but Next returned %+v; %v", len(p.Bytes), h, p.Header, err)
 	}
 	if used := usedBytes(run, h.NextOffset()); p.Used != used || !p.Copied && (&p.Bytes[0] != &run[0] || len(p.Bytes) != used) {
-		t.Fatalf("a piece of %d bytes up to offset %d: got Used %d of %d, want %d; copied: %v", len(p.Bytes), h.NextOffset(), p.Used, len(run), used, p.Copied)
+		t.Fatalf("an outgoing batch of %d bytes up to offset %d: got Used %d of %d, want %d; copied: %v", len(p.Bytes), h.NextOffset(), p.Used, len(run), used, p.Copied)
 	}
 	if p.Copied && h.Count > 1 && len(p.Bytes) > max(builtBytesMax, p.Used) || h.Count > 1 && o.BytesMax > 0 && len(p.Bytes) > o.BytesMax ||
 		o.RecordsMax > 0 && h.Count > o.RecordsMax || !o.reads(h.Codec()) || !o.Times.keeps(h.MaxTimestamp) {
-		t.Fatalf("a piece of %d bytes with header %+v does not match the options %+v", len(p.Bytes), h, o)
+		t.Fatalf("an outgoing batch of %d bytes with header %+v does not match the options %+v", len(p.Bytes), h, o)
 	}
 	first, _ := batch.ParseHeader(run)
 	if h.BaseOffset != max(first.BaseOffset, o.From) || h.LeaderEpoch != first.LeaderEpoch {
-		t.Fatalf("the piece begins at offset %d in epoch %d, the run at %d in %d", h.BaseOffset, h.LeaderEpoch, first.BaseOffset, first.LeaderEpoch)
+		t.Fatalf("the outgoing batch starts at offset %d in epoch %d, the run at %d in %d", h.BaseOffset, h.LeaderEpoch, first.BaseOffset, first.LeaderEpoch)
 	}
 }
 
@@ -201,5 +202,5 @@ func equal(a, b *batch.Record) bool {
 		slices.EqualFunc(a.Headers, b.Headers, func(x, y batch.RecordHeader) bool { return x.Key == y.Key && equalBytes(x.Value, y.Value) })
 }
 
-// equalBytes is bytes.Equal, but nil and empty differ.
+// equalBytes is like bytes.Equal, but distinguishes nil from empty.
 func equalBytes(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }

@@ -15,7 +15,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A Kafka cluster accepts merged batches, and the consumer of franz-go reads all records from them.
+// A Kafka cluster accepts merged batches, and the franz-go consumer reads every record from them.
 func TestKafkaAcceptsMergedBatches(t *testing.T) {
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "drained"))
 	if err != nil {
@@ -31,7 +31,7 @@ func TestKafkaAcceptsMergedBatches(t *testing.T) {
 	run, want := runOf(t, 120, 7)
 	all := pieces(t, New(config()), run, Options{Merge: Merge{Bytes: 20_000}})
 	if len(all) < 5 {
-		t.Fatalf("%d pieces, want at least 5", len(all))
+		t.Fatalf("%d outgoing batches, want at least 5", len(all))
 	}
 	for i, p := range all {
 		decodeWithKmsg(t, p.Bytes, int(p.Header.Count))
@@ -40,7 +40,7 @@ func TestKafkaAcceptsMergedBatches(t *testing.T) {
 			t.Fatal(err)
 		}
 		if code := produce(t, ctx, client, one); code != 0 {
-			t.Fatalf("piece %d: error code %d", i, code)
+			t.Fatalf("outgoing batch %d: error code %d", i, code)
 		}
 	}
 	var got []batch.Record
@@ -60,7 +60,7 @@ func TestKafkaAcceptsMergedBatches(t *testing.T) {
 	mustEqual(t, got, want)
 }
 
-// decodeWithKmsg decodes a whole batch with package kmsg of franz-go.
+// decodeWithKmsg decodes a whole batch with franz-go's kmsg package.
 func decodeWithKmsg(t *testing.T, one []byte, count int) {
 	t.Helper()
 	var b kmsg.RecordBatch

@@ -9,22 +9,24 @@ import (
 
 // Limits of a merged batch.
 const (
-	// MergedBytesMax is the largest size before compression. A topic with Kafka's default limit accepts it even if
-	// the broker stores it uncompressed.
+	// MergedBytesMax is the maximum size before compression. A topic with Kafka's default limit accepts that
+	// even if the broker stores the batch uncompressed.
 	MergedBytesMax = metadata.BatchBytesMax
-	// RecordsMax is the largest number of records.
+	// RecordsMax is the maximum number of records.
 	RecordsMax = 32 << 10
 
-	// mergeLevel is the gzip level, the usual default. For sensor data, level 3 needed 16 % more bytes, and 9 saved 8 %.
+	// mergeLevel is the gzip level for merged batches, the usual default. On sensor data, level 3 produced
+	// 16% more bytes, and level 9 saved 8%.
 	mergeLevel = 6
 )
 
-// Merge says which stored batches are merged. Sizes are in bytes before compression. The zero value merges none.
+// Merge determines which stored batches are merged. Sizes are in bytes before compression. The zero value
+// merges nothing.
 type Merge struct {
-	// Bytes limits the merged batch. Values above MergedBytesMax count as that.
+	// Bytes limits the size of a merged batch. It is capped at MergedBytesMax.
 	Bytes int
-	// LargeBytes is the size from which a stored batch is sent by itself, because merging it would cost CPU and save
-	// little. It is at most half of Bytes, which is also the default.
+	// LargeBytes is the size at which a stored batch is sent on its own, because merging it would cost CPU
+	// and save little. It is capped at half of Bytes, which is also the default.
 	LargeBytes int
 }
 
@@ -35,16 +37,17 @@ func (m Merge) largeBytes() int {
 	return min(cmp.Or(m.LargeBytes, half), half)
 }
 
-// Span describes the stored batches at the start of a run that can become one piece.
+// Span describes the stored batches at the start of a run that can be combined into one outgoing batch.
 type Span struct {
 	Batches int   // at least 1
-	Records int32 // from Options.From on
-	Bytes   int   // before compression, without the headers that Options add
+	Records int32 // counted from Options.From
+	Bytes   int   // before compression, excluding any headers that Options add
 	Full    bool  // no later batch can be added
 }
 
-// Span returns the batches at the start of run that Next would merge. It reads only their headers, so the piece may
-// turn out shorter. A batch with an invalid header ends the span; Next reports it when it is the first one.
+// Span returns the batches at the start of run that Next would merge. It only reads their headers, so the
+// outgoing batch may turn out shorter. A batch with an invalid header ends the span, and Next reports it once
+// it comes first.
 func (o *Options) Span(run []byte) Span {
 	maxRecords := min(cmp.Or(o.RecordsMax, RecordsMax), RecordsMax)
 	s := Span{Bytes: batch.HeaderLen}
@@ -81,8 +84,9 @@ func (s Span) closed() Span {
 	return s
 }
 
-// continues reports whether the batch next may be in one piece with the batch before it. A piece has only one leader
-// epoch. Records with correct and with wrong times stay apart, since upstream may reject the wrong ones.
+// continues reports whether batch next may be merged with the batch before it. An outgoing batch has a single
+// leader epoch. Records with correct and incorrect timestamps are kept separate, because the upstream may
+// reject the incorrect ones.
 func continues(before, next *batch.Header) bool {
 	return next.BaseOffset == before.NextOffset() && next.LeaderEpoch == before.LeaderEpoch && next.ClockUnset() == before.ClockUnset()
 }

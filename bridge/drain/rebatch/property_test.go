@@ -16,14 +16,14 @@ import (
 	"cistern/segstore/batch"
 )
 
-// storedLog is a random log on flash.
+// storedLog is a randomly generated on-disk log.
 type storedLog struct {
 	run     []byte
 	records map[int64]storedRecord // records of the undamaged batches by offset
 	damaged []int64                // base offsets of the damaged batches
 }
 
-// storedRecord is a record with its time corrected, if that is possible.
+// storedRecord is a record with its timestamp corrected, where possible.
 type storedRecord struct {
 	batch.Record
 	epoch   int32
@@ -96,7 +96,7 @@ func randomOptions(rng *rand.Rand) Options {
 	return o
 }
 
-// randomRecords returns random valid records with times from at on.
+// randomRecords returns random valid records with timestamps starting at *at.
 func randomRecords(rng *rand.Rand, at *int64) []batch.Record {
 	n := 1 + rng.IntN(8)
 	if rng.IntN(10) == 0 {
@@ -113,7 +113,7 @@ func randomRecords(rng *rand.Rand, at *int64) []batch.Record {
 	return records
 }
 
-// randomBytes returns nil, or empty, repetitive or random bytes.
+// randomBytes returns bytes that are nil, empty, repetitive or random.
 func randomBytes(rng *rand.Rand) []byte {
 	switch rng.IntN(6) {
 	case 0:
@@ -130,8 +130,8 @@ func randomBytes(rng *rand.Rand) []byte {
 	return b
 }
 
-// With random options, the pieces have each undamaged record once and in order. For a damaged batch Next returns an
-// error, or the piece has a wrong checksum.
+// With random options, the outgoing batches contain each undamaged record exactly once and in order. For a
+// damaged batch, either Next returns an error or the outgoing batch has a wrong checksum.
 func TestPiecesHaveEachRecordOnce(t *testing.T) {
 	c := config()
 	c.Now = func() time.Time { return time.UnixMilli(now + 1e12) }
@@ -154,7 +154,7 @@ func TestPiecesHaveEachRecordOnce(t *testing.T) {
 	}
 }
 
-// drain makes pieces of the whole log, and checks their records.
+// drain builds outgoing batches for the whole log and checks their records.
 func (l *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
 	t.Helper()
 	var next int64
@@ -183,7 +183,7 @@ func (l *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
 		}
 		checkPiece(t, run, &p, &o)
 		if _, err := batch.Verify(p.Bytes); err != nil {
-			damaged = append(damaged, p.Header.BaseOffset) // the centre detects it
+			damaged = append(damaged, p.Header.BaseOffset) // the upstream will detect it
 		} else {
 			l.checkRecords(t, &p, &o)
 			sent += int(p.Header.Count)
@@ -194,11 +194,11 @@ func (l *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
 		t.Fatalf("got damaged batches %v, want %v", damaged, l.damaged)
 	}
 	if sent != len(l.records) {
-		t.Fatalf("the pieces have %d records, want %d", sent, len(l.records))
+		t.Fatalf("the outgoing batches have %d records, want %d", sent, len(l.records))
 	}
 }
 
-// checkRecords compares the records of a piece with the stored ones.
+// checkRecords compares the records of an outgoing batch with the stored ones.
 func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
 	t.Helper()
 	got := decode(t, p.Bytes)
@@ -217,7 +217,7 @@ func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
 		}
 		const extraMax = 100
 		if len(got) == 1 && o.BytesMax > 0 && len(p.Bytes) > o.BytesMax-extraMax && len(got[0].Headers) == len(w.Headers) {
-			extra = nil // there was no room for them
+			extra = nil // they did not fit
 		}
 		w.Headers = append(slices.Clip(w.Headers), extra...)
 		if isRetimed {
@@ -228,11 +228,11 @@ func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
 	}
 	mustEqual(t, got, want)
 	if p.Stamps.Retimed != retimed {
-		t.Fatalf("%d records are counted as retimed, want %d", p.Stamps.Retimed, retimed)
+		t.Fatalf("%d records are counted as restamped, want %d", p.Stamps.Retimed, retimed)
 	}
 }
 
-// Many goroutines can use one Shaper.
+// A Shaper is safe for concurrent use.
 func TestConcurrentUse(t *testing.T) {
 	s := New(config())
 	run, records := runOf(t, 60, 10)
@@ -265,7 +265,7 @@ func TestConcurrentUse(t *testing.T) {
 	}
 }
 
-// After the first pieces a Shaper allocates almost no memory.
+// After the first few batches, a Shaper allocates almost no memory.
 func TestAllocations(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector empties pools at random")
@@ -282,8 +282,8 @@ func TestAllocations(t *testing.T) {
 			rest = rest[p.Used:]
 		}
 	}
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))  // each processor has pools of its own
-	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection empties them
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))  // each P has its own pools
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a garbage collection empties them
 	pass()
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

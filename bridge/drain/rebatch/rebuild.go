@@ -12,44 +12,44 @@ import (
 	"cistern/segstore/batch"
 )
 
-// plausibleFrom is the start of 2024, in ms since 1970. A clock that was set by hand shows a later time. A record with
-// batch.HeaderClock and an earlier time gets no message.HeaderTime.
+// plausibleFrom is the start of 2024, in Unix milliseconds. A clock that was set manually shows a later time.
+// A record that has batch.HeaderClock and an earlier timestamp does not get message.HeaderTime.
 const plausibleFrom = 1_704_067_200_000
 
-// Limits of building batches.
+// Limits for building batches.
 const (
-	WorkersMax      = 2                     // maximum number of batches that are built at the same time
+	WorkersMax      = 2                     // maximum number of batches being built concurrently
 	sectionBytesMax = batch.BuilderBytesMax // size limit of a stored batch after decompression
 	builtBytesMax   = metadata.BatchBytesMax
-	outBytesKept    = 1 << 20 // largest buffer that an idle worker keeps
-	reserveShare    = 8       // 1/reserveShare of Options.BytesMax is left free, since some records compress worse
+	outBytesKept    = 1 << 20 // largest buffer that an idle worker retains
+	reserveShare    = 8       // 1/reserveShare of Options.BytesMax is kept in reserve, since some records compress less well
 )
 
 var (
-	errVerbatim = errors.New("the stored batch can leave as it is")
+	errVerbatim = errors.New("the stored batch can be sent unchanged")
 	errHeaders  = errors.New("a single record is too large with the headers that were added to it")
 )
 
-// worker has the buffers for building a batch.
+// worker holds the buffers for building a batch.
 type worker struct {
 	reader  batch.RawReader
 	raw     batch.Raw
 	builder batch.Builder
 	sizeMax int    // size limit of the batch before compression
-	hasTime bool   // the times of the records are correct
+	hasTime bool   // the records' timestamps are correct
 	out     []byte // the finished batch
 
 	ownTimes []int64 // the stored timestamp of each record that was added to builder
 
 	extra    [2]batch.RecordHeader
 	id, time []byte // their values
-	prefix   int    // length of id without the offset
+	prefix   int    // length of id, excluding the offset
 
 	envelopes envelopes
 }
 
-// workers is a pool of at most WorkersMax workers, so that the memory does not depend on the number of partitions. The
-// garbage collector frees idle ones.
+// workers is a pool of at most WorkersMax workers, so that memory use does not depend on the number of
+// partitions. Idle workers are garbage collected.
 type workers struct {
 	lent chan struct{}
 	pool sync.Pool
@@ -82,9 +82,10 @@ func (ws *workers) put(w *worker) {
 	<-ws.lent
 }
 
-// rebuild builds a batch from the first n stored batches of run, or fewer. It begins with the record at o.From. first is
-// the header of the first stored batch, and needed says that it has to change. If it needs no change, can't be merged
-// with the next one, and does not become smaller, rebuild returns errVerbatim.
+// rebuild builds a batch from up to n stored batches at the start of run, starting with the record at o.From.
+// first is the header of the first stored batch, and needed is true if that batch must change. rebuild
+// returns errVerbatim if the batch needs no change, can't be merged with the next one, and would not get
+// smaller.
 func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed bool, o *Options) (Piece, error) {
 	w := s.workers.get()
 	defer s.workers.put(w)
@@ -116,8 +117,7 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 	return copied(scratch, w.out, moveTimes(&h, 0), usedBytes(run, h.NextOffset()), w.stamps(&o.Times))
 }
 
-// usedBytes returns the size of the batches at the start of run that follow each other and end
-// before offset next.
+// usedBytes returns the total size of the contiguous batches at the start of run that end before offset next.
 func usedBytes(run []byte, next int64) (used int) {
 	for at := int64(-1); ; {
 		h, err := batch.ParseHeader(run[used:])
@@ -129,8 +129,8 @@ func usedBytes(run []byte, next int64) (used int) {
 	}
 }
 
-// compression returns the codec and the gzip level (0: the fastest) for a new batch. It is made of n stored ones, and h is
-// the header of the first.
+// compression returns the codec and gzip level (0 is the fastest) for a new batch that is built from n stored
+// batches. h is the header of the first one.
 func (o *Options) compression(h *batch.Header, n int) (codec metadata.Codec, level int) {
 	codec = h.Codec()
 	if o.needsCompression(h) {
@@ -145,9 +145,9 @@ func (o *Options) compression(h *batch.Header, n int) (codec metadata.Codec, lev
 	return codec, 0
 }
 
-// sizeMax returns the size limit of a batch before compression. limit is the limit after it. sizeMax assumes the
-// compression ratio of the stored batch b, but at least 1. With several gzip members or zstd frames, b states the size of
-// only one, which may be 0.
+// sizeMax converts limit, a size limit after compression, to a size limit before compression. It assumes the
+// compression ratio of the stored batch b, but at least 1. If b consists of several gzip members or zstd
+// frames, it only states the size of one of them, which may be 0.
 func sizeMax(b []byte, codec metadata.Codec, limit int) int {
 	h, err := batch.ParseHeader(b)
 	switch {
@@ -161,8 +161,8 @@ func sizeMax(b []byte, codec metadata.Codec, limit int) int {
 	return int(min(max(expected, int64(limit)), batch.BuilderBytesMax))
 }
 
-// gather adds the records of up to n stored batches to w's builder, until the piece is full. It returns an error only if
-// the first batch is damaged. If a later one is damaged, the piece ends before it.
+// gather adds the records of up to n stored batches to w's builder, until the outgoing batch is full. It only
+// returns an error if the first batch is damaged. If a later one is damaged, it stops before that batch.
 func (w *worker) gather(run []byte, n int, o *Options) error {
 	var y retry.Yielder
 	for i := range n {
@@ -193,8 +193,8 @@ func (w *worker) gather(run []byte, n int, o *Options) error {
 	return nil
 }
 
-// add adds the records of b from o.From on, and reports whether all of them fit. If not, it adds as many as fit of the
-// first batch, and none of a later one.
+// add adds the records of b, starting at o.From, and reports whether they all fit. If they don't, it adds as
+// many as fit if b is the first batch, and none otherwise.
 func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err error) {
 	if err := w.reader.Reset(b, sectionBytesMax); err != nil {
 		return false, err
@@ -222,7 +222,7 @@ func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err err
 	}
 }
 
-// append adds the record in w.raw, and reports whether it fits. The first one always fits.
+// append adds the record in w.raw and reports whether it fit. The first record always fits.
 func (w *worker) append(o *Options) bool {
 	record, bare := w.raw, w.raw
 	if o.Envelope {
@@ -233,11 +233,12 @@ func (w *worker) append(o *Options) bool {
 	if n := w.builder.Count(); n > 0 {
 		return (o.RecordsMax == 0 || n < int(o.RecordsMax)) && w.builder.AppendRaw(&record, w.headers(o), w.sizeMax)
 	}
-	// No batch can hold the envelope of a record of megabytes. Without it, the centre may take the record or refuse it.
+	// The envelope of a multi-megabyte record does not fit in any batch. The record is then sent without it,
+	// and the upstream may accept or reject it.
 	return w.builder.AppendRaw(&record, w.headers(o), batch.BuilderBytesMax) || w.builder.AppendRaw(&bare, w.headers(o), batch.BuilderBytesMax)
 }
 
-// begin prepares the headers that are added to the records of a stored batch.
+// begin prepares the headers that will be added to the records of a stored batch.
 func (w *worker) begin(h *batch.Header, o *Options) {
 	w.hasTime = !h.ClockUnset()
 	w.id = append(w.id[:0], o.Flow...)
@@ -247,7 +248,7 @@ func (w *worker) begin(h *batch.Header, o *Options) {
 	w.prefix = len(w.id)
 }
 
-// headers returns the headers that are added to the record in w.raw.
+// headers returns the headers to add to the record in w.raw.
 func (w *worker) headers(o *Options) []batch.RecordHeader {
 	all := w.extra[:0]
 	if o.Identified {
@@ -268,8 +269,9 @@ func (o *Options) addsTime(own int64) bool {
 	return o.OwnTime || !o.Times.keeps(own) && !o.omitsHeaders
 }
 
-// finish compresses the batch. If it is too large then, finish removes the second half of its records
-// and tries again. For a single record it tries the best codec and level: lower ones leave base64 as it is.
+// finish compresses the batch. If the result is too large, it drops the second half of the records and tries
+// again. For a single record it tries the best codec and level, because lower levels don't compress base64 at
+// all.
 func (w *worker) finish(codec metadata.Codec, level int, o *Options) (err error) {
 	for {
 		w.builder.SetCodec(codec, level)

@@ -1,20 +1,24 @@
-// Package rebatch makes pieces from stored batches. A piece is a batch as it is sent to the centre:
+// Package rebatch turns stored batches into outgoing batches, which are what is sent upstream. An outgoing
+// batch is one of:
 //
-//   - the stored batch itself, without decompressing it
-//   - a small stored batch, compressed with the codec of its stream
+//   - a stored batch as is, without decompressing it
+//   - a small stored batch, compressed with its stream's codec
 //   - several small stored batches, merged
-//   - some records of a stored batch, if the centre accepts no more at once, or has the others
-//   - any of these in another codec, with more headers in each record, with each value in an envelope, or with new
-//     timestamps for some records: see [Times]
+//   - some of the records of a stored batch, if the upstream can't accept them all at once or already has the
+//     others
+//   - any of these with a different codec, extra headers on each record, each value wrapped in an envelope,
+//     or new timestamps for some records (see [Times])
 //
-// [Shaper.Next] makes one piece. Batches that have to be decompressed are checked first:
+// [Shaper.Next] builds one outgoing batch. Batches that have to be decompressed are verified first:
 //
-//	stored:  [b0][b1][b2][b3, another leader epoch][b4, damaged][b5, too large]
-//	pieces:  [b0 b1 b2]  [b3]  DamageError of b4  [first half of b5]  [second half]
+//	stored:    [b0][b1][b2][b3, another leader epoch][b4, damaged][b5, too large]
+//	outgoing:  [b0 b1 b2]  [b3]  DamageError for b4  [first half of b5]  [second half]
 //
-// So a piece may begin and end inside stored batches. Its records have successive offsets.
+// An outgoing batch may therefore start and end in the middle of stored batches. Its records have consecutive
+// offsets.
 //
-// Records that were stored before the clock was set get correct times first: see [Shaper.Correct].
+// Records that were stored before the clock was set have their timestamps corrected first; see
+// [Shaper.Correct].
 package rebatch
 
 import (
@@ -29,25 +33,26 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Config of a Shaper.
+// Config configures a Shaper.
 type Config struct {
-	// BootAt returns the time of a boot, in ms since 1970, or false if it is not known yet. It is called for
-	// records that were stored before the clock was set. nil: no time is known.
+	// BootAt returns the time of a boot in Unix milliseconds, or false if it is not known yet. It is called
+	// for records that were stored before the clock was set. If it is nil, no boot time is known.
 	BootAt func(boot string) (unixMs int64, ok bool)
 
-	// Now is used to detect corrected times in the future; nil: time.Now.
+	// Now is used to detect corrected timestamps that are in the future. It defaults to time.Now.
 	Now func() time.Time
 
-	Logger *slog.Logger // nil: no log
+	Logger *slog.Logger // if nil, nothing is logged
 }
 
-// Shaper makes pieces. It may be used by many goroutines. A nil Shaper corrects no times.
+// Shaper builds outgoing batches. It is safe for concurrent use. A nil Shaper works too, but does not correct
+// timestamps.
 type Shaper struct {
 	cfg     Config
 	workers workers
 	clocks  clocks
 
-	loggedUnknown, loggedFuture atomic.Bool // reasons why times could not be corrected
+	loggedUnknown, loggedFuture atomic.Bool // which reasons for uncorrected timestamps have been logged
 }
 
 // New returns a Shaper.
@@ -64,40 +69,42 @@ func New(c Config) *Shaper {
 	return s
 }
 
-// plain is used for a nil Shaper if a batch has to be built.
+// plain stands in for a nil Shaper when a batch has to be built.
 var plain = New(Config{})
 
-// Options are the needs of one centre.
+// Options describes the requirements of an upstream.
 type Options struct {
-	// Flow is the first part of the ids that Identified adds: "site/stream/partition/flow". Copies of a card
-	// have different ones.
+	// Flow is the prefix of the IDs that Identified adds: "site/stream/partition/flow". Copies of a disk have
+	// different prefixes.
 	Flow string
 	// Identified adds the header message.HeaderID to every record.
 	Identified bool
 
-	// Merge says which stored batches become one piece.
+	// Merge determines which stored batches are merged.
 	Merge Merge
-	// From is the first offset of the piece, if the first batch of the run begins before it.
+	// From is the first offset of the outgoing batch, if the first batch of the run starts before it.
 	From int64
-	// RecordsMax and BytesMax limit the piece as it is sent; 0: no limit. A single record may be larger. If
-	// only the headers of Identified, OwnTime and Times make it larger than BytesMax, they are left out.
+	// RecordsMax and BytesMax limit the outgoing batch as it is sent, and 0 means no limit. A single record
+	// may exceed BytesMax. If it only does so because of the headers added for Identified, OwnTime and Times,
+	// those are omitted.
 	RecordsMax int32
 	BytesMax   int
-	// Codecs that the centre reads, the best first; nil: all. Every centre reads uncompressed
-	// batches.
+	// Codecs lists the codecs that the upstream supports, best first. nil means all of them. Every upstream
+	// supports uncompressed batches.
 	Codecs []metadata.Codec
-	// StreamCodec is the codec of the stream. A small batch that was stored uncompressed gets it: see batch.SmallBytes.
+	// StreamCodec is the stream's codec. It is applied to small batches that were stored uncompressed; see
+	// batch.SmallBytes.
 	StreamCodec metadata.Codec
-	// Uncompressed leaves new batches uncompressed, for a reader that takes them apart again.
+	// Uncompressed leaves new batches uncompressed, for a sink that is going to unpack them anyway.
 	Uncompressed bool
 	// OwnTime adds the header message.HeaderTime to every record.
 	OwnTime bool
-	// Envelope puts each value into JSON with its topic, time and site: see envelope.
+	// Envelope wraps each value in a JSON object with its topic, time and site; see envelope.
 	Envelope bool
-	// Times says which records keep their timestamps.
+	// Times determines which records keep their timestamps.
 	Times Times
 
-	omitsHeaders bool // the record has no room for added headers
+	omitsHeaders bool // the record is too large for added headers
 }
 
 // mustRebuild reports whether the records of a stored batch have to change, apart from their timestamps.
@@ -134,42 +141,45 @@ func (o *Options) bestCodec() metadata.Codec {
 	return o.Codecs[0]
 }
 
-// Piece is one batch to send.
+// Piece is an outgoing batch.
 type Piece struct {
-	Bytes  []byte       // a part of the run, or a new batch
-	Header batch.Header // of Bytes; BaseOffset is the offset of the first record in the log
-	Used   int          // size of the batches of the run that end with the piece or before
+	Bytes  []byte       // a slice of the run, or a new batch
+	Header batch.Header // the header of Bytes; BaseOffset is the first record's offset in the log
+	Used   int          // total size of the run's batches that end at or before the end of this one
 	Copied bool         // Bytes is in scratch, or in a larger buffer if it did not fit
 	Stamps Stamps
 }
 
-// DamageError reports a damaged batch: its checksum is wrong, or its records can't be decoded. The batches before
-// it are in earlier pieces.
+// DamageError reports a damaged batch, whose checksum is wrong or whose records can't be decoded. The batches
+// before it were returned by earlier calls.
 type DamageError struct {
-	FirstOffset, LastOffset int64 // of its records from Options.From on
+	FirstOffset, LastOffset int64 // the range of its records, starting at Options.From
 	Err                     error
 }
 
 func (e *DamageError) Error() string { return e.Err.Error() }
 func (e *DamageError) Unwrap() error { return e.Err }
 
-// Next makes a piece from the batches at the start of run, which has whole stored batches in their order. The header
-// of the first one must be valid. A new batch is built in scratch. A stored batch that needs no change is not checked,
-// so the centre detects a damage. Any other batch gets a new CRC, so its stored one is verified first. If the first
-// batch fails that check or can't be decoded, Next returns a *DamageError; a later one ends the piece.
+// Next builds an outgoing batch from the start of run, which must consist of complete stored batches in
+// offset order. A new batch is built in scratch. A stored batch that needs no change is not verified, since
+// the upstream will detect any damage. Every other batch gets a new CRC, so its stored CRC is verified first.
+//
+// Next returns a [*DamageError] if the first batch fails that check or can't be decoded; a later damaged
+// batch just ends the outgoing one. It returns the error of [batch.Cut], such as [batch.ErrTruncated], if run
+// does not start with a valid header, and an error if o.From is past the first batch.
 func (s *Shaper) Next(run, scratch []byte, o Options) (Piece, error) {
 	h, b, _, err := batch.Cut(run)
 	if err != nil {
 		return Piece{}, err
 	}
 	if o.From > h.LastOffset() {
-		return Piece{}, fmt.Errorf("offset %d lies behind the batch of offsets %d to %d", o.From, h.BaseOffset, h.LastOffset())
+		return Piece{}, fmt.Errorf("offset %d is past the batch of offsets %d to %d", o.From, h.BaseOffset, h.LastOffset())
 	}
 	s = cmp.Or(s, plain)
 	stamps := s.storedStamps(b, &h, &o.Times)
 	isRetimed := stamps.Retimed > 0 || !o.Times.keeps(h.MaxTimestamp)
 	if isAlone := o.omitsHeaders && h.Count == 1; isAlone && isRetimed && !o.mustRebuild(&h) {
-		// Compressed again, the record might no longer fit.
+		// If it were recompressed, the record might no longer fit.
 		return copied(scratch, b, moveTimes(&h, o.Times.Now-h.MaxTimestamp), len(b), stamps)
 	}
 	needed := isRetimed || o.mustRebuild(&h)
@@ -186,8 +196,8 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (Piece, error) {
 	return Piece{Bytes: b, Header: h, Used: len(b), Stamps: stamps}, nil
 }
 
-// copied returns a piece that is a copy of the batch b with a changed header. If no record is retimed, times that are not
-// corrected yet can still be corrected later.
+// copied returns a copy of batch b with a rewritten header. If no record is restamped, timestamps that have
+// not been corrected yet can still be corrected later.
 func copied(scratch, b []byte, change batch.Rewrite, used int, stamps Stamps) (Piece, error) {
 	change.KeepClockUnset = stamps.Retimed == 0
 	out, err := change.Apply(scratch[:0], b)
@@ -199,8 +209,8 @@ func copied(scratch, b []byte, change batch.Rewrite, used int, stamps Stamps) (P
 	return p, err
 }
 
-// moveTimes returns the header change that moves all times of a batch with header h. The records don't change, since
-// their times are relative to the header's base timestamp.
+// moveTimes returns the header rewrite that shifts all timestamps of the batch with header h. The records
+// don't change, because their timestamps are relative to the header's base timestamp.
 func moveTimes(h *batch.Header, shift int64) batch.Rewrite {
 	base, latest := h.BaseTimestamp+shift, h.MaxTimestamp+shift
 	return batch.Rewrite{

@@ -19,7 +19,7 @@ func TestNilShaper(t *testing.T) {
 	var s *Shaper
 	all := pieces(t, s, run, Options{})
 	if len(all) != 3 || all[0].Copied {
-		t.Fatalf("got %d pieces, want 3 that are not copied", len(all))
+		t.Fatalf("got %d outgoing batches, want 3 that are not copied", len(all))
 	}
 	mustEqual(t, decodeAll(t, all), records)
 	if _, err := s.Next(nil, nil, Options{}); !errors.Is(err, batch.ErrTruncated) {
@@ -31,7 +31,7 @@ func TestSmallBatchesAreMerged(t *testing.T) {
 	run, records := runOf(t, 40, 5)
 	all := pieces(t, New(config()), run, merging)
 	if len(all) != 1 || !all[0].Copied || all[0].Header.Codec() != metadata.CodecGzip {
-		t.Fatalf("got %d pieces, the first with header %+v; want one with gzip", len(all), all[0].Header)
+		t.Fatalf("got %d outgoing batches, the first with header %+v; want one with gzip", len(all), all[0].Header)
 	}
 	mustEqual(t, decodeAll(t, all), records)
 	h := all[0].Header
@@ -40,7 +40,7 @@ func TestSmallBatchesAreMerged(t *testing.T) {
 	}
 }
 
-// All pieces except the last one have at least half of the allowed size.
+// Every outgoing batch except the last is at least half the allowed size.
 func TestSizeOfPieces(t *testing.T) {
 	records := readings(0, 3000)
 	for _, codec := range []metadata.Codec{metadata.CodecNone, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
@@ -50,14 +50,14 @@ func TestSizeOfPieces(t *testing.T) {
 			all := pieces(t, New(config()), run, Options{BytesMax: bytesMax, Codecs: []metadata.Codec{to}})
 			for i, p := range all {
 				if len(p.Bytes) < bytesMax/2 && i < len(all)-1 {
-					t.Errorf("%s to %s: piece %d of %d has %d bytes, want at least half of %d", codec, to, i, len(all), len(p.Bytes), bytesMax)
+					t.Errorf("%s to %s: outgoing batch %d of %d has %d bytes, want at least half of %d", codec, to, i, len(all), len(p.Bytes), bytesMax)
 				}
 			}
 		}
 	}
 }
 
-// Some differences between batches end a merged batch.
+// Certain differences between stored batches end a merged batch.
 func TestEndOfMergedBatch(t *testing.T) {
 	type part struct {
 		base  int64
@@ -67,7 +67,7 @@ func TestEndOfMergedBatch(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		parts []part
-		want  []int32 // records of each piece
+		want  []int32 // records in each outgoing batch
 	}{
 		"no difference":     {[]part{{0, 5, 1, false}, {5, 5, 1, false}}, []int32{10}},
 		"another epoch":     {[]part{{0, 5, 1, false}, {5, 5, 2, false}, {10, 1, 2, false}}, []int32{5, 6}},
@@ -100,14 +100,14 @@ func TestEndOfMergedBatch(t *testing.T) {
 				counts = append(counts, p.Header.Count)
 			}
 			if !slices.Equal(counts, tc.want) {
-				t.Fatalf("got pieces of %v records, want %v", counts, tc.want)
+				t.Fatalf("got outgoing batches of %v records, want %v", counts, tc.want)
 			}
 			mustEqual(t, decodeAll(t, all), want)
 		})
 	}
 }
 
-// Merged batches keep the limits of Merge.Bytes and RecordsMax, and have at least a third of the size.
+// Merged batches respect Merge.Bytes and RecordsMax, and reach at least a third of the size limit.
 func TestLimitsOfMergedBatch(t *testing.T) {
 	run, records := runOf(t, 120, 20)
 	for _, bytesMax := range []int{4 << 10, 10_000, 100_000, 1 << 30} {
@@ -116,10 +116,10 @@ func TestLimitsOfMergedBatch(t *testing.T) {
 		for i, p := range all {
 			size := batch.HeaderLen + batch.SectionSize(p.Bytes)
 			if size > limit && p.Copied {
-				t.Errorf("a piece has %d bytes, want at most %d", size, limit)
+				t.Errorf("an outgoing batch has %d bytes, want at most %d", size, limit)
 			}
 			if size < limit/3 && i < len(all)-1 {
-				t.Errorf("a piece has %d bytes, want at least %d", size, limit/3)
+				t.Errorf("an outgoing batch has %d bytes, want at least %d", size, limit/3)
 			}
 		}
 		mustEqual(t, decodeAll(t, all), records)
@@ -131,11 +131,12 @@ func TestLimitsOfMergedBatch(t *testing.T) {
 		tiny = append(tiny, one...)
 	}
 	if p := next(t, New(config()), tiny, merging); p.Header.Count != RecordsMax {
-		t.Errorf("a piece has %d records, want %d", p.Header.Count, RecordsMax)
+		t.Errorf("an outgoing batch has %d records, want %d", p.Header.Count, RecordsMax)
 	}
 }
 
-// For a damaged batch Next returns an error with its offsets. The batches before it are in an earlier piece.
+// For a damaged batch, Next returns an error with its offsets. The batches before it are in an earlier
+// outgoing batch.
 func TestDamage(t *testing.T) {
 	parts := [][]byte{}
 	for i := range 5 {
@@ -148,7 +149,7 @@ func TestDamage(t *testing.T) {
 			s := New(config())
 			p := next(t, s, run, o)
 			if p.Header.Count != 20 {
-				t.Fatalf("the piece before the damage has %d records, want 20", p.Header.Count)
+				t.Fatalf("the outgoing batch before the damage has %d records, want 20", p.Header.Count)
 			}
 			_, err := s.Next(run[p.Used:], nil, o)
 			damage, ok := errors.AsType[*DamageError](err)
@@ -157,7 +158,7 @@ func TestDamage(t *testing.T) {
 			}
 			rest := run[p.Used+len(parts[2]):]
 			if p := next(t, s, rest, o); p.Header.BaseOffset != 30 || p.Header.Count != 20 {
-				t.Errorf("behind the damage: got header %+v, want 20 records from 30 on", p.Header)
+				t.Errorf("after the damage: got header %+v, want 20 records starting at 30", p.Header)
 			}
 		})
 	}
@@ -175,7 +176,7 @@ func TestDamage(t *testing.T) {
 	})
 }
 
-// With Identified each record has its id. If a batch is made again, it has the same bytes.
+// With Identified, every record has an ID. Building a batch again yields the same bytes.
 func TestIdentified(t *testing.T) {
 	run, records := runOf(t, 3, 7)
 	for i := range records {
@@ -191,21 +192,21 @@ func TestIdentified(t *testing.T) {
 			o.Merge = tc.merge
 			all := pieces(t, tc.s, run, o)
 			if len(all) != tc.want {
-				t.Errorf("got %d pieces, want %d", len(all), tc.want)
+				t.Errorf("got %d outgoing batches, want %d", len(all), tc.want)
 			}
 			mustEqual(t, decodeAll(t, all), records)
 			again := pieces(t, tc.s, run, o)
 			for i := range all {
 				if !bytes.Equal(all[i].Bytes, again[i].Bytes) {
-					t.Errorf("piece %d: the second time it has other bytes", i)
+					t.Errorf("outgoing batch %d differs when it is built again", i)
 				}
 			}
 		})
 	}
 }
 
-// The largest batches have no room for the ids, so they become several pieces. A single record without room for its id
-// is sent without it.
+// The largest batches have no space for the IDs, so they are split into several outgoing batches. A single
+// record that has no space for its ID is sent without it.
 func TestIdentifiedLarge(t *testing.T) {
 	o := Options{Flow: strings.Repeat("x", 100), Identified: true}
 	rng := newRand(5)
@@ -234,7 +235,7 @@ func TestIdentifiedLarge(t *testing.T) {
 		run, records := full(size)
 		all := pieces(t, New(config()), run, o)
 		if len(all) > want {
-			t.Errorf("records of %d bytes: got %d pieces, want at most %d", size, len(all), want)
+			t.Errorf("records of %d bytes: got %d outgoing batches, want at most %d", size, len(all), want)
 		}
 		if size < 999_900 {
 			for i := range records {
@@ -245,7 +246,7 @@ func TestIdentifiedLarge(t *testing.T) {
 	}
 }
 
-// A span is full if more records could not join it.
+// A span is full if no more records could be added to it.
 func TestSpan(t *testing.T) {
 	small, _ := runOf(t, 3, 5)
 	large, _ := runOf(t, 2, 1000)
@@ -258,13 +259,13 @@ func TestSpan(t *testing.T) {
 		o    Options
 		want Span // without Bytes
 	}{
-		"room for more":           {small, merging, Span{Batches: 3, Records: 15}},
+		"space for more":          {small, merging, Span{Batches: 3, Records: 15}},
 		"from inside a batch":     {small, Options{Merge: m, From: 3}, Span{Batches: 3, Records: 12}},
 		"exactly RecordsMax":      {small, Options{Merge: m, From: 3, RecordsMax: 12}, Span{Batches: 3, Records: 12, Full: true}},
 		"more than RecordsMax":    {small, Options{Merge: m, RecordsMax: 12}, Span{Batches: 2, Records: 10, Full: true}},
 		"large batch":             {large, Options{Merge: Merge{Bytes: MergedBytesMax, LargeBytes: 128 << 10}}, Span{Batches: 1, Records: 1000, Full: true}},
 		"less than half of Bytes": {large, merging, Span{Batches: 2, Records: 2000}},
-		"enough for a piece":      {many, Options{Merge: Merge{Bytes: 30_000}}, Span{Batches: 3, Records: 120, Full: true}},
+		"enough for a batch":      {many, Options{Merge: Merge{Bytes: 30_000}}, Span{Batches: 3, Records: 120, Full: true}},
 		"another epoch":           {epochs, merging, Span{Batches: 1, Records: 2, Full: true}},
 		"another clock":           {clocks, merging, Span{Batches: 1, Records: 2, Full: true}},
 		"no merging":              {small, Options{}, Span{Batches: 1, Records: 5, Full: true}},
@@ -282,6 +283,6 @@ func TestScratchIsUsed(t *testing.T) {
 	scratch := make([]byte, 0, 64<<10)
 	p, err := New(config()).Next(run, scratch, merging)
 	if err != nil || &p.Bytes[0] != &scratch[:1][0] {
-		t.Errorf("the piece is not in scratch; %v", err)
+		t.Errorf("the outgoing batch is not in scratch; %v", err)
 	}
 }

@@ -8,17 +8,20 @@ import (
 	"cistern/segstore/batch"
 )
 
-// DelayedAfter is the distance from the present time beyond which a record counts in Stamps.Delayed. It is above the
-// drain's longest linger time, so only an outage, a backlog or a wrong clock takes a record that far.
+// DelayedAfter is how far from the current time a record's timestamp must be for it to count as delayed. It
+// exceeds the drain's longest linger time, so only an outage, a backlog or a wrong clock can put a record
+// that far off.
 const DelayedAfter = 15 * time.Minute
 
-// Times says which records keep their timestamps. Each other record is retimed: it gets the timestamp Now, and its own in
-// the header message.HeaderTime. Times are in ms since 1970. With the zero value, all records keep theirs.
+// Times determines which records keep their timestamps. Every other record is restamped: its timestamp
+// becomes Now, and the original goes into the header message.HeaderTime. Times are in Unix milliseconds. With
+// the zero value, all records keep their timestamps.
 type Times struct {
-	Now            int64 // upstream's present time
-	Oldest, Newest int64 // the timestamps that are kept, inclusive
-	// Inspect decodes every stored batch to find its earliest record. A batch header has only the first and the latest
-	// timestamp. So without Inspect, a batch that needs no other change leaves as it is if these two are kept.
+	Now            int64 // the upstream's current time
+	Oldest, Newest int64 // the inclusive range of timestamps that are kept
+	// Inspect decodes every stored batch to find its earliest record. A batch header only contains the first
+	// and the latest timestamp, so without Inspect, a batch that needs no other change is sent as is if those
+	// two are in range.
 	Inspect bool
 }
 
@@ -37,18 +40,19 @@ func (t *Times) isDelayed(own int64) bool {
 	return t.Now != 0 && (own < t.Now-limit || own > t.Now+limit)
 }
 
-// Stamps describes the timestamps of a piece.
+// Stamps summarizes the timestamps in an outgoing batch.
 type Stamps struct {
-	Retimed  int32 // number of records that got Times.Now
-	Delayed  int32 // number of records whose own timestamp is further than DelayedAfter from Times.Now
-	Earliest int64 // the lowest timestamp that was kept, in ms since 1970; math.MaxInt64 if none was
-	// IsExact is false if the records were not decoded. The other fields then assume that all have the first one's timestamp.
+	Retimed  int32 // number of records whose timestamp was replaced with Times.Now
+	Delayed  int32 // number of records whose original timestamp is more than DelayedAfter from Times.Now
+	Earliest int64 // the lowest timestamp that was kept, in Unix milliseconds, or math.MaxInt64 if there is none
+	// IsExact is false if the records were not decoded. The other fields then assume that every record has
+	// the timestamp of the first.
 	IsExact bool
 }
 
 func noStamps() Stamps { return Stamps{Earliest: math.MaxInt64, IsExact: true} }
 
-// add counts records with one timestamp.
+// add counts records that share one timestamp.
 func (s *Stamps) add(t *Times, own int64, records int32) {
 	if t.keeps(own) {
 		s.Earliest = min(s.Earliest, own)
@@ -60,7 +64,8 @@ func (s *Stamps) add(t *Times, own int64, records int32) {
 	}
 }
 
-// storedStamps returns the stamps of the stored batch b, which has the header h. It decodes b only for Times.Inspect.
+// storedStamps summarizes the timestamps of the stored batch b, whose header is h. It only decodes b if
+// Times.Inspect is set.
 func (s *Shaper) storedStamps(b []byte, h *batch.Header, t *Times) Stamps {
 	if t.Inspect && h.Count > 1 {
 		if stamps, ok := s.inspect(b, t); ok {
@@ -73,7 +78,7 @@ func (s *Shaper) storedStamps(b []byte, h *batch.Header, t *Times) Stamps {
 	return stamps
 }
 
-// inspect returns the stamps of all records of b. ok is false if b can't be decoded.
+// inspect summarizes the timestamps of all records in b. ok is false if b can't be decoded.
 func (s *Shaper) inspect(b []byte, t *Times) (stamps Stamps, ok bool) {
 	w := s.workers.get()
 	defer s.workers.put(w)
@@ -89,7 +94,7 @@ func (s *Shaper) inspect(b []byte, t *Times) (stamps Stamps, ok bool) {
 	}
 }
 
-// stamps returns the stamps of the records in w's builder.
+// stamps summarizes the timestamps of the records in w's builder.
 func (w *worker) stamps(t *Times) Stamps {
 	stamps := noStamps()
 	for _, own := range w.ownTimes[:w.builder.Count()] {

@@ -9,10 +9,10 @@ import (
 	"cistern/segstore/batch"
 )
 
-// only returns the Times that give every record one timestamp.
+// only returns a Times that gives every record the same timestamp.
 func only(at int64) Times { return Times{Now: at, Oldest: at, Newest: at} }
 
-// A stored batch is rebuilt only if its header, or an inspection, shows a timestamp that is not kept.
+// A stored batch is only rebuilt if its header, or an inspection, reveals a timestamp that is out of range.
 func TestOnlyBatchesWithRetimedRecordsAreRebuilt(t *testing.T) {
 	const old, future = now - 1001, now + 1001
 	for name, test := range map[string]struct {
@@ -39,7 +39,7 @@ func TestOnlyBatchesWithRetimedRecordsAreRebuilt(t *testing.T) {
 	}
 }
 
-// A record that has no room for the header is still retimed, and does not grow.
+// A record that has no space for the header is still restamped, and does not grow.
 func TestRetimedRecordAtSizeLimit(t *testing.T) {
 	value := make([]byte, 5000)
 	rand.NewChaCha8([32]byte{}).Read(value)

@@ -14,8 +14,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// bytesSent returns the size of all requests and answers if the pieces are sent one by one, without the headers of TCP and
-// TLS.
+// bytesSent returns the total size of the requests and responses if the batches are sent one by one,
+// excluding TCP and TLS headers.
 func bytesSent(t testing.TB, all []Piece) (bytes int) {
 	t.Helper()
 	const version = 10
@@ -42,8 +42,8 @@ func bytesSent(t testing.TB, all []Piece) (bytes int) {
 	return bytes
 }
 
-// Merging of small batches saves bytes on the uplink. The log has a table. The payload is the topic and the message of the
-// device.
+// Merging small batches saves bytes on the uplink. The test logs a table, in which the payload is the
+// device's topic and message.
 func TestWireBytes(t *testing.T) {
 	const total = 1000
 	table := "records per commit  as stored  merged"
@@ -62,7 +62,7 @@ func TestWireBytes(t *testing.T) {
 	t.Logf("bytes sent for each byte of payload (%d records)\n%s", total, table)
 }
 
-// The log has the table of docs/records.md: the bytes on the uplink with other settings than the defaults.
+// This test logs the table in docs/records.md, which shows the bytes on the uplink with non-default options.
 func TestCostOfDefaults(t *testing.T) {
 	const total = 1000
 	for _, isShort := range []bool{false, true} {
@@ -91,7 +91,7 @@ func TestCostOfDefaults(t *testing.T) {
 			t.Logf("short %-5v %3d records in a batch: %3.0f B each; without mqtt.topic %+3.0f %%, zstd %+3.0f %%, envelope %+3.0f %%",
 				isShort, size, usual, 100*noHeader, 100*zstd, 100*envelope)
 			if min(noHeader, zstd) < -0.3 {
-				t.Errorf("another setting saves more than 30 %%: correct the docs")
+				t.Errorf("a non-default option saves more than 30 %%: correct the docs")
 			}
 		}
 	}
@@ -109,8 +109,8 @@ func BenchmarkMerge(b *testing.B) {
 	}
 }
 
-// BenchmarkClock measures the CPU time for a batch that is not changed, depending on the clock of its gateway. For
-// comparison: the whole drain of a batch takes about 20 µs.
+// BenchmarkClock measures the CPU time spent on an unchanged batch, depending on the state of its gateway's
+// clock. For comparison, draining a batch end to end takes about 20 µs.
 func BenchmarkClock(b *testing.B) {
 	records := readings(0, 250)
 	unset := stored(b, metadata.CodecZstd, 0, 1, true, unsetClock(records, boot, 5000))
@@ -128,7 +128,7 @@ func BenchmarkClock(b *testing.B) {
 			s, run := New(config()), bytes.Clone(way.one)
 			b.ReportAllocs()
 			for b.Loop() {
-				copy(run, way.one[:batch.HeaderLen]) // its times may have been corrected
+				copy(run, way.one[:batch.HeaderLen]) // its timestamps may have been corrected
 				s.Correct(run)
 				if _, err := s.Next(run, nil, Options{}); err != nil {
 					b.Fatal(err)
@@ -156,7 +156,7 @@ func benchmark(b *testing.B, s *Shaper, run []byte, records int, o Options) {
 	b.ReportMetric(float64(pieces)/float64(b.N), "pieces")
 }
 
-// A small batch costs the same bytes on the uplink, whether it was stored compressed or not.
+// A small batch costs the same number of bytes on the uplink whether or not it was stored compressed.
 func TestSmallBatchesGetTheCodecOfTheirStream(t *testing.T) {
 	for name, o := range map[string]Options{
 		"unchanged":     {},
@@ -188,7 +188,7 @@ func TestUncompressedBatchesThatAreSentUnchanged(t *testing.T) {
 		options Options
 	}{
 		{"the stream has no codec", readings(0, 10), Options{}},
-		{"upstream takes single messages", readings(0, 10), Options{StreamCodec: metadata.CodecGzip, Uncompressed: true}},
+		{"upstream accepts single messages", readings(0, 10), Options{StreamCodec: metadata.CodecGzip, Uncompressed: true}},
 		{"large, as a Kafka client sent it", readings(0, 100), gzip},
 		{"incompressible", []batch.Record{{Value: random}}, gzip},
 	} {

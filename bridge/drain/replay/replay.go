@@ -21,13 +21,14 @@ import (
 )
 
 const (
-	// bufferBytes limits the read buffers of a replay, beside those of the live drain.
+	// bufferBytes limits a replay's read buffers, which are in addition to those of the live drain.
 	bufferBytes = 4 << 20
-	// pollInterval is how often a replay checks for a pause, and tries a failed read of its search again.
+	// pollInterval is how often a replay checks for paused partitions and retries a failed read during its
+	// search.
 	pollInterval = time.Second
 )
 
-// Log has the committed records of a partition. *segstore.Log implements it, and documents the methods.
+// Log provides the committed records of a partition. *segstore.Log implements it and documents the methods.
 type Log interface {
 	Partition() metadata.PartitionID
 	StartOffset() int64
@@ -40,50 +41,50 @@ type Log interface {
 // Source is a partition to replay.
 type Source struct {
 	Log     Log
-	End     int64          // the offset behind the last record to consider, at most the high watermark
-	Backlog []drain.Range  // offsets below End that the live drain has yet to send. A replay would only duplicate them
+	End     int64          // the offset just past the last record to consider; at most the high watermark
+	Backlog []drain.Range  // offsets below End that the live drain has yet to send, which a replay would only duplicate
 	Stopped string         // why the live drain can't send its backlog until an operator acts; empty if it can
-	Target  drain.Target   // of the live drain; zero: it has none yet
-	Codec   metadata.Codec // of the stream
+	Target  drain.Target   // the live drain's target; zero if it has none yet
+	Codec   metadata.Codec // the stream's codec
 }
 
-// Config of a Replay.
+// Config configures a Replay.
 type Config struct {
 	ID      string    // the value of message.HeaderReplayed
-	Since   time.Time // the earliest timestamp to replay; zero: no limit
-	Until   time.Time // the first timestamp that is too late; zero: no limit
+	Since   time.Time // the earliest timestamp to replay; zero means no limit
+	Until   time.Time // the exclusive upper bound on timestamps; zero means no limit
 	Sources []Source
 
-	// These are the live drain's: see drain.Config. The sink must be running.
+	// These are shared with the live drain; see drain.Config. The sink must be running.
 	Sink     drain.Sink
 	Limiter  *pace.Limiter
 	Site     string
 	Envelope bool
 
-	BootAt func(boot string) (unixMs int64, ok bool) // see shape.Config; may be nil
-	Paused func(metadata.PartitionID) bool           // whether a partition has to wait; may be nil
+	BootAt func(boot string) (unixMs int64, ok bool) // see rebatch.Config; may be nil
+	Paused func(metadata.PartitionID) bool           // reports whether a partition is paused; may be nil
 }
 
-// Progress is the state of a replay. Its counts are records. When a replay has finished, Records is the sum of Sent, Rejected
-// and Missing.
+// Progress is the state of a replay. All counts are numbers of records. When a replay has finished, Records
+// is the sum of Sent, Rejected and Missing.
 type Progress struct {
-	Records  int64 `json:"records"`  // to replay; it rises during the search
+	Records  int64 `json:"records"`  // to be replayed; grows during the search
 	Sent     int64 `json:"sent"`     // acknowledged by the upstream
-	Rejected int64 `json:"rejected"` // by the upstream
-	Missing  int64 `json:"missing"`  // deleted or lost between the search and their turn
+	Rejected int64 `json:"rejected"` // rejected by the upstream
+	Missing  int64 `json:"missing"`  // deleted or lost after the search, before they could be sent
 
 	Unreadable int64 `json:"unreadable"` // could not be searched, and may be in the range
-	Backlog    int64 `json:"backlog"`    // in the range, and left to the live drain
-	Undated    int64 `json:"undated"`    // passed over by their timestamp, which is from a clock that was not set
-	Orphaned   int64 `json:"orphaned"`   // of Records, from orphaned logs. Several of these may have the same records
-	Retimed    int64 `json:"retimed"`    // of Sent, with a new timestamp since the topic would not keep the original
+	Backlog    int64 `json:"backlog"`    // in the range, but left to the live drain
+	Undated    int64 `json:"undated"`    // skipped because of a timestamp that came from an unset clock
+	Orphaned   int64 `json:"orphaned"`   // the part of Records that is from orphaned logs, several of which may hold the same records
+	Retimed    int64 `json:"retimed"`    // the part of Sent that got a new timestamp, because the topic would not keep the original
 
-	// PossibleDuplicates is set if records were sent again without proof that the upstream lacked them.
+	// PossibleDuplicates is set if records were resent without proof that the upstream did not have them.
 	PossibleDuplicates bool `json:"possible_duplicates"`
 
 	Searching bool     `json:"searching,omitempty"` // Records is not final yet
-	Waiting   string   `json:"waiting,omitempty"`   // why it makes no progress, for people
-	Problems  []string `json:"problems,omitempty"`  // why records were not sent, for people; empty: all were, so far
+	Waiting   string   `json:"waiting,omitempty"`   // human-readable reason for a lack of progress
+	Problems  []string `json:"problems,omitempty"`  // human-readable reasons why records were not sent; empty if there are none so far
 }
 
 // Add adds the progress of another part of the same replay.
@@ -110,14 +111,14 @@ type Replay struct {
 	drainer    *drain.Drainer
 	cursors    cursors
 	rejections rejections
-	moved      chan struct{} // gets a value when a cursor has moved
+	moved      chan struct{} // signaled when a cursor has moved
 	unproven   atomic.Bool
 
 	mu       sync.Mutex
 	searched Progress // the results of the search
 }
 
-// New returns a replay. Run starts it.
+// New returns a replay. Call Run to start it.
 func New(c Config) *Replay {
 	r := &Replay{cfg: c, sink: &sharedSink{Sink: c.Sink}, moved: make(chan struct{}, 1), searched: Progress{Searching: true}}
 	codecs := map[string]metadata.Codec{}
@@ -131,21 +132,23 @@ func New(c Config) *Replay {
 		CodecOf:    func(stream string) metadata.Codec { return codecs[stream] },
 		OnCursor:   func(metadata.PartitionID, int64) { retry.Wake(r.moved) },
 		OnUnproven: func(drain.Unproven) { r.unproven.Store(true) },
-		// Its messages would read like losses of the live drain, with offsets that no log has. Progress has the same facts.
+		// The drainer's log messages would read like data loss in the live drain, at offsets that no log has.
+		// Progress reports the same information.
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	return r
 }
 
-// Run returns nil when each record was acknowledged, rejected or found missing: see Progress. It waits as long as the uplink is
-// down, the limiter is closed or a partition is paused. It returns the error of ctx if that ends first. Call it once.
+// Run returns nil once every record has been acknowledged, rejected or found to be missing; see [Progress].
+// It keeps waiting while the uplink is down, the limiter is closed or a partition is paused. It returns
+// ctx.Err() if ctx is canceled first. Run must only be called once.
 func (r *Replay) Run(ctx context.Context) error {
 	views, err := r.search(ctx)
 	if err != nil || len(views) == 0 {
 		return err
 	}
 	for _, v := range views {
-		c := drain.NewCursor(0) // with a new producer id, or Kafka would take the records for repeated ones
+		c := drain.NewCursor(0) // with a new producer ID, or Kafka would treat the records as duplicates
 		c.Target, c.LogEpoch = v.Target, viewEpoch
 		r.cursors.Put(drain.StateKey(v.Partition()), drain.EncodeCursor(c))
 		if err := r.drainer.Add(v, drain.Tenure{Epoch: viewEpoch, IsPrivate: true}); err != nil {
@@ -184,7 +187,8 @@ func (r *Replay) isDone(views []*view) bool {
 	return true
 }
 
-// followPauses pauses and resumes partitions as the live drain does. paused has their state in the replay.
+// followPauses pauses and resumes partitions to match the live drain. paused holds their current state in the
+// replay.
 func (r *Replay) followPauses(ctx context.Context, views []*view, paused map[metadata.PartitionID]bool) error {
 	for _, v := range views {
 		p := v.Partition()
@@ -198,7 +202,7 @@ func (r *Replay) followPauses(ctx context.Context, views []*view, paused map[met
 	return nil
 }
 
-// search returns the views of the sources that have records to replay.
+// search returns a view of each source that has records to replay.
 func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 	shared := r.newReader(ctx)
 	var done Progress
@@ -209,7 +213,7 @@ func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 		r.searched.Add(done)
 		r.searched.Add(current)
 	}
-	var searches []*search // all fix their start now, so that they notice what retention deletes before their turn
+	var searches []*search // all fix their start offset now, so that they notice what retention deletes before their turn
 	for _, source := range r.cfg.Sources {
 		v := &view{reader: shared, Source: source}
 		searches = append(searches, v.newSearch())
@@ -256,7 +260,8 @@ func (r *Replay) newReader(ctx context.Context) *reader {
 	if !r.cfg.Until.IsZero() {
 		shared.to = r.cfg.Until.UnixMilli()
 	}
-	// Both passes must select the same records, even if the clock is set in between. So the first correction of a boot stays.
+	// Both passes must select the same records even if the clock is set in between, so the first result for
+	// each boot is cached.
 	began, boots := time.Now(), map[string]func() (int64, bool){}
 	shared.shaper = rebatch.New(rebatch.Config{Now: func() time.Time { return began }, BootAt: func(boot string) (int64, bool) {
 		if r.cfg.BootAt == nil {
@@ -300,11 +305,11 @@ func (r *Replay) progressOf(s *drain.PartitionStatus, uplink *drain.Uplink) Prog
 	return p
 }
 
-// waitReason returns why a partition makes no progress, or "".
+// waitReason returns why a partition is not making progress, or "".
 func waitReason(s *drain.PartitionStatus, uplink *drain.Uplink) string {
 	switch {
 	case s.Paused:
-		return fmt.Sprintf("%s is paused; `cistern drain resume` continues", s.Partition)
+		return fmt.Sprintf("%s is paused; `cistern drain resume` resumes it", s.Partition)
 	case uplink.State == drain.UplinkDown:
 		return "the uplink is down: " + uplink.LastError
 	case uplink.Pacing != nil && !uplink.Pacing.Open:
@@ -315,13 +320,13 @@ func waitReason(s *drain.PartitionStatus, uplink *drain.Uplink) string {
 	return ""
 }
 
-// sharedSink is the live drain's sink, as the drainer of a replay uses it.
+// sharedSink adapts the live drain's sink for use by a replay's drainer.
 type sharedSink struct {
 	drain.Sink
-	atLeastOnce atomic.Bool // the upstream does not recognize records that are sent again
+	atLeastOnce atomic.Bool // the upstream does not recognize resent records
 }
 
-// Run only waits, since the live drain runs the sink.
+// Run just waits, because the live drain runs the sink.
 func (s *sharedSink) Run(ctx context.Context) error {
 	<-ctx.Done()
 	return nil
@@ -337,7 +342,7 @@ func (s *sharedSink) Open(ctx context.Context, p metadata.PartitionID, c *drain.
 	return sender, err
 }
 
-// cursors is a drain.State in memory.
+// cursors is an in-memory drain.State.
 type cursors struct{ values sync.Map }
 
 func (c *cursors) Get(key string) []byte {
@@ -353,10 +358,10 @@ func (c *cursors) PutSync(key string, value []byte) error {
 	return nil
 }
 
-// rejections is a drain.Quarantine that keeps only reasons. The records are still in their log, and the dead-letter queue needs its
-// room for the live drain, which stops when it is full.
+// rejections is a drain.Quarantine that only keeps the reasons. The records are still in their log, and the
+// dead-letter queue needs its space for the live drain, which stops when the queue is full.
 type rejections struct {
-	first sync.Map // metadata.PartitionID → the error of its first rejected record, a string
+	first sync.Map // maps a metadata.PartitionID to the error string of its first rejected record
 }
 
 func (r *rejections) Add(p drain.Poison) error {

@@ -28,7 +28,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// rig is a gateway that has drained one log to Kafka, over a satellite link. It needs virtual time.
+// rig is a gateway that has drained one log to Kafka over a satellite link. It must run in virtual time.
 type rig struct {
 	t       *testing.T
 	log     *testLog
@@ -47,7 +47,7 @@ func newRig(t *testing.T, records int, limits pace.Config, mode kafkasink.Mode) 
 	versions.SetMaxKeyVersion(kmsg.Produce.Int16(), 6) // without zstd, which does not work in virtual time
 	cluster, err := kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(virtual.Listen), kfake.SeedTopics(1, "mqtt"), kfake.MaxVersions(versions))
 	await.NoError(t, err)
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // the last requests arrive or time out
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets the last requests arrive or time out
 	t.Cleanup(cluster.Close)
 	r.client, err = kgo.NewClient(kgo.SeedBrokers("localhost:9092"), kgo.Dialer(virtual.DialContext), kgo.DisableClientMetrics(), kgo.ConsumeTopics("mqtt"))
 	await.NoError(t, err)
@@ -106,7 +106,7 @@ func (r *rig) start(ctx context.Context) (_ *Replay, wait func() error) {
 	}
 }
 
-// arrived returns the values at the upstream, without and with the header of a replay.
+// arrived returns the upstream values without and with the replay header.
 func (r *rig) arrived() (original, replayed []string) {
 	ends, err := kadm.NewClient(r.client).ListEndOffsets(r.t.Context(), "mqtt")
 	await.NoError(r.t, err)
@@ -129,7 +129,8 @@ func (r *rig) want(what string, want, got any) {
 	}
 }
 
-// A replay waits out a pause and an outage, and survives lost responses. Its records and the live ones arrive once and in order.
+// A replay waits out a pause and an outage, and survives lost responses. Both its records and the live ones
+// arrive exactly once and in order.
 func TestExactlyOnceThroughFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, 3000, pace.Config{}, kafkasink.ModeAuto)
@@ -171,7 +172,7 @@ func TestRepeatsAreReportedWithoutSequenceNumbers(t *testing.T) {
 	})
 }
 
-// A replay goes on behind records that retention deletes or the upstream rejects, and reports exactly these.
+// A replay continues past records that retention deletes or the upstream rejects, and reports exactly those.
 func TestRecordsThatAreNotSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, 200, pace.Config{}, kafkasink.ModeAuto)
@@ -200,7 +201,8 @@ func TestRecordsThatAreNotSent(t *testing.T) {
 	})
 }
 
-// A replay keeps to the rate limit, leaves most of it to new records, and can be stopped without disturbing them.
+// A replay respects the rate limit, leaves most of it to new records, and can be stopped without affecting
+// them.
 func TestReplayYieldsToLiveRecords(t *testing.T) {
 	for name, limits := range map[string]pace.Config{"a rate limit": {BytesPerSecond: 5000}, "a saturated link": {}} {
 		t.Run(name, func(t *testing.T) {

@@ -7,18 +7,18 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Stored describes the time range that a log, or several, can replay. A time is zero if there is no such record, or if it
-// can't be read or has no valid time.
+// Stored describes the time range that one or more logs can replay. A time is zero if there is no such
+// record, or if the record can't be read or has no valid timestamp.
 type Stored struct {
 	HasRecords bool `json:"has_records"`
 
-	Oldest time.Time `json:"oldest,omitzero"` // of the first record
-	Newest time.Time `json:"newest,omitzero"` // of the last batch
-	// CompleteFrom is the time from which on no record was deleted; zero: none ever was.
+	Oldest time.Time `json:"oldest,omitzero"` // timestamp of the first record
+	Newest time.Time `json:"newest,omitzero"` // timestamp of the last batch
+	// CompleteFrom is the time since which no record has been deleted. It is zero if none ever was.
 	CompleteFrom time.Time `json:"complete_from,omitzero"`
 }
 
-// Describe returns what a log has stored. It reads two batches. bootAt is that of shape.Config.
+// Describe returns the time range that a log holds. It reads two batches. bootAt is as in rebatch.Config.
 func Describe(log Log, bootAt func(boot string) (int64, bool)) (s Stored) {
 	shaper, start := rebatch.New(rebatch.Config{BootAt: bootAt}), log.StartOffset()
 	s.HasRecords = log.HighWatermark() > start
@@ -31,7 +31,8 @@ func Describe(log Log, bootAt func(boot string) (int64, bool)) (s Stored) {
 	if start == 0 {
 		return s
 	}
-	// The first record alone is too cautious for a quiet partition: it may be days younger than the last deleted one.
+	// Using only the first record would be too conservative for a quiet partition, where it may be days newer
+	// than the last deleted one.
 	deleted, ok := log.DeletedBefore()
 	if !ok {
 		deleted = time.Now()
@@ -50,7 +51,7 @@ func headerAt(log Log, offset int64, shaper *rebatch.Shaper) (h batch.Header, ok
 	return h, err == nil && !h.ClockUnset()
 }
 
-// Add adds another log.
+// Add extends s with the range of another log.
 func (s *Stored) Add(o Stored) {
 	s.HasRecords = s.HasRecords || o.HasRecords
 	s.Oldest, s.Newest, s.CompleteFrom = earlier(s.Oldest, o.Oldest), later(s.Newest, o.Newest), later(s.CompleteFrom, o.CompleteFrom)

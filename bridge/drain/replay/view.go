@@ -19,19 +19,21 @@ import (
 )
 
 const (
-	// maxSpans bounds the index of a view. Its spans are minStride offsets long at first, and grow as needed.
+	// maxSpans bounds the size of a view's index. Spans start out minStride offsets long and grow as needed.
 	maxSpans  = 128
 	minStride = 64
-	// recentMarks is enough for the batches of the last two reads. The drain usually continues within these.
+	// recentMarks is enough to cover the batches of the last two reads, which is where the drain usually
+	// continues.
 	recentMarks = 64
-	// viewEpoch is the leader epoch of all batches of a view.
+	// viewEpoch is the leader epoch of every batch in a view.
 	viewEpoch = 0
 )
 
-// reader has the buffers that all views of a replay share, so that memory does not depend on the number of partitions.
+// reader holds the buffers that all views of a replay share, so that memory use does not depend on the number
+// of partitions.
 type reader struct {
-	ctx      context.Context // of the replay; drain.Log.Read has none
-	from, to int64           // the range, in ms since 1970; to is exclusive
+	ctx      context.Context // the replay's context, because drain.Log.Read does not take one
+	from, to int64           // the time range, in Unix milliseconds; to is exclusive
 	marker   []batch.RecordHeader
 	shaper   *rebatch.Shaper
 
@@ -41,32 +43,33 @@ type reader struct {
 	builder batch.Builder
 }
 
-// view is a drain.Log with the records of a Source that are to be replayed. "Offset" is a place in the source, and "index"
-// one in the view, which the drain takes for an offset.
+// view is a drain.Log that contains the records of a Source that are to be replayed. In this file, an offset
+// is a position in the source, and an index is a position in the view, which the drain sees as an offset.
 type view struct {
 	*reader
 	Source
 
-	// These are constant after the search.
+	// Immutable after the search.
 	spans    []span
-	stride   int64         // the longest span, in offsets
-	excluded []drain.Range // the backlog, and records that the search could not read, even if they are repaired later
+	stride   int64         // maximum length of a span, in offsets
+	excluded []drain.Range // the backlog, plus records that the search could not read, even if they are repaired later
 	total    int64         // number of records
 
-	recent [recentMarks]mark // a ring; guarded by reader.mu
+	recent [recentMarks]mark // ring buffer; guarded by reader.mu
 	marked int
 }
 
-// mark is a place at which a read can begin: the first selected record from offset on has this index.
+// mark is a position at which a read can start: the first selected record at or after offset has this index.
 type mark struct{ index, offset int64 }
 
-// span is a part of the source with selected records. There are none between spans.
+// span is a section of the source that contains selected records. There are no selected records between
+// spans.
 type span struct {
 	mark
-	end int64 // the offset behind its last record
+	end int64 // the offset just past its last record
 }
 
-// gapError reports that the source can't return the records below next any more.
+// gapError reports that the source can no longer return the records below next.
 type gapError struct {
 	next int64
 	err  error
@@ -79,11 +82,12 @@ var (
 	errTruncated = errors.New("the log was truncated during the replay")
 )
 
-// visitor gets a record, with the header of its batch. It returns false to end a walk.
+// visitor is called with a record and the header of its batch. It returns false to stop the walk.
 type visitor func(*batch.Raw, *batch.Header) bool
 
-// walk visits the records with offsets [from, to). It may leave out those that are older than the range. It returns a
-// *gapError at records that are gone. After other errors it may succeed later. The caller holds reader.mu.
+// walk visits the records with offsets in [from, to), possibly skipping those that are older than the time
+// range. It returns a *gapError when it reaches records that are gone. After any other error, a retry may
+// succeed. The caller must hold reader.mu.
 func (v *view) walk(from, to int64, visit visitor) (err error) {
 	for from < to && err == nil {
 		from, err = v.step(from, to, visit)
@@ -91,7 +95,8 @@ func (v *view) walk(from, to int64, visit visitor) (err error) {
 	return err
 }
 
-// step is walk for one read of the source. It returns the offset at which to go on: to, if visit has ended the walk.
+// step performs one read of the source for walk. It returns the offset at which to continue, which is to if
+// visit stopped the walk.
 func (v *view) step(from, to int64, visit visitor) (next int64, err error) {
 	if err := v.ctx.Err(); err != nil {
 		return from, err
@@ -120,7 +125,7 @@ func (v *view) step(from, to int64, visit visitor) (next int64, err error) {
 	return from, nil
 }
 
-// readError explains why a read at offset from has returned no records. err is the read's error, or nil.
+// readError explains why a read at offset from returned no records. err is the error from the read, if any.
 func (v *view) readError(from, to int64, err error) error {
 	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
 		return &gapError{min(max(from, lost.LastOffset)+1, to), err}
@@ -134,10 +139,11 @@ func (v *view) readError(from, to int64, err error) error {
 	return err
 }
 
-// visitBatch visits the records of a stored batch that have offsets in a range. An error means that it is damaged.
+// visitBatch visits the records of a stored batch whose offsets are in the given range. An error means that
+// the batch is damaged.
 func (v *view) visitBatch(b []byte, in drain.Range, visit visitor) (more bool, err error) {
 	v.shaper.Correct(b)
-	h, err := batch.Verify(b) // the records get a new CRC
+	h, err := batch.Verify(b) // verified here because the records will get a new CRC
 	if err != nil {
 		return false, err
 	}
@@ -169,10 +175,10 @@ func (v *view) isSelected(r *batch.Raw) bool {
 // search is the state of a view's first pass.
 type search struct {
 	*view
-	next, end int64 // the offsets that are left
+	next, end int64 // the offsets that remain to be searched
 
 	backlog, undated, unreadable int64 // see Progress
-	cause                        error // of the first unreadable record
+	cause                        error // the error for the first unreadable record
 }
 
 func (v *view) newSearch() *search {
@@ -180,11 +186,11 @@ func (v *view) newSearch() *search {
 	return &search{view: v, next: v.Log.OffsetForTime(v.Log.StartOffset(), v.from), end: v.End}
 }
 
-// advance searches one read of the source. After an error it can be called again.
+// advance searches one read's worth of the source. It may be called again after an error.
 func (s *search) advance() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	isOlder := true // than the range
+	isOlder := true // everything read so far is older than the range
 	next, err := s.step(s.next, s.end, func(r *batch.Raw, h *batch.Header) bool {
 		s.next, isOlder = r.Offset+1, false
 		switch {
@@ -213,7 +219,7 @@ func (s *search) advance() error {
 	return err
 }
 
-// add appends the record at an offset to the view. If the index is full, it joins neighboring spans.
+// add appends the record at offset to the view. If the index is full, it merges neighboring spans.
 func (v *view) add(offset int64) {
 	v.spans = v.join(v.spans, span{mark{v.total, offset}, offset + 1})
 	v.total++
@@ -227,7 +233,7 @@ func (v *view) add(offset int64) {
 	}
 }
 
-// join appends s to spans, as a part of the last one if that does not get too long.
+// join appends s to spans, merging it into the last span unless that would become too long.
 func (v *view) join(spans []span, s span) []span {
 	if n := len(spans); n > 0 && s.end-spans[n-1].offset <= v.stride {
 		spans[n-1].end = s.end
@@ -236,7 +242,7 @@ func (v *view) join(spans []span, s span) []span {
 	return append(spans, s)
 }
 
-// locate returns the nearest mark at or before an index, and the one at the end of its span.
+// locate returns the nearest mark at or before index, and the mark at the end of its span.
 func (v *view) locate(index int64) (begin, end mark) {
 	i := sort.Search(len(v.spans), func(i int) bool { return v.spans[i].index > index })
 	begin, end = v.spans[i-1].mark, mark{v.total, v.spans[i-1].end}
@@ -256,8 +262,9 @@ func (v *view) remember(m mark) {
 	v.marked = (v.marked + 1) % recentMarks
 }
 
-// Read implements drain.Log. The first batch begins exactly at index. A *segstore.CorruptError has the indexes of records that
-// the search has found, and that are gone since. The drain counts them, and goes on behind them.
+// Read implements drain.Log. The first batch starts exactly at index. If records that the search found have
+// disappeared since, it returns a *segstore.CorruptError with their indexes. The drain counts them and
+// continues past them.
 func (v *view) Read(index int64, buf []byte, maxBytes int) ([]byte, error) {
 	if index >= v.total {
 		return buf, nil
@@ -273,7 +280,7 @@ func (v *view) Read(index int64, buf []byte, maxBytes int) ([]byte, error) {
 			return buf, w.err
 		}
 		if len(w.out) > len(buf) {
-			return w.out, nil // an error is returned when its records are the next ones
+			return w.out, nil // any error is returned later, when the read reaches those records
 		}
 		if err == nil {
 			err = &gapError{end.offset, errTruncated}
@@ -292,8 +299,8 @@ func (v *view) Read(index int64, buf []byte, maxBytes int) ([]byte, error) {
 	}
 }
 
-// markBehind returns the mark behind a gap in the span that ends at end. The number of selected records in the gap is
-// not known, so it counts those behind it.
+// markBehind returns the mark just past a gap in the span that ends at end. The number of selected records in
+// the gap is unknown, so it counts the ones after it.
 func (v *view) markBehind(gap *gapError, end mark) (mark, error) {
 	for {
 		m := mark{end.index, gap.next}
@@ -314,12 +321,12 @@ func (v *view) markBehind(gap *gapError, end mark) (mark, error) {
 	}
 }
 
-// writer makes the batches of one Read. They are small and uncompressed, like those of a trickle, so the drain merges them to
-// the size that suits the link.
+// writer builds the batches for one Read. They are small and uncompressed, like those from a trickle of
+// records, so the drain merges them to a size that suits the link.
 type writer struct {
 	*view
 	out   []byte
-	limit int   // of len(out)
+	limit int   // maximum len(out)
 	first int64 // index of the first record to write
 	next  int64 // index of the next selected record
 	unset bool  // batch.Header.ClockUnset of the open batch
@@ -338,12 +345,12 @@ func (w *writer) add(r *batch.Raw, h *batch.Header) bool {
 	return true
 }
 
-// extend adds a record to the open batch, if there is one that it fits.
+// extend adds a record to the open batch, if there is one and the record fits.
 func (w *writer) extend(r *batch.Raw, h *batch.Header) bool {
 	return w.builder.Count() > 0 && w.unset == h.ClockUnset() && w.builder.AppendRaw(r, w.marker, batch.SmallBytes)
 }
 
-// begin begins a batch with a record. It returns false if the read is full.
+// begin starts a new batch with a record. It returns false if the read is full.
 func (w *writer) begin(r *batch.Raw, h *batch.Header) bool {
 	w.flush()
 	w.remember(mark{w.next, r.Offset})
@@ -351,7 +358,7 @@ func (w *writer) begin(r *batch.Raw, h *batch.Header) bool {
 	switch {
 	case w.err != nil:
 		return false
-	case w.next == w.first: // a read has at least one batch, of any size
+	case w.next == w.first: // a read returns at least one batch, of any size
 		if !w.builder.AppendRaw(r, w.marker, batch.BuilderBytesMax) {
 			w.err = fmt.Errorf("the record at offset %d is too large for a batch", r.Offset)
 			return false
@@ -372,7 +379,7 @@ func (w *writer) flush() {
 		return
 	}
 	w.builder.SetCodec(metadata.CodecNone, 0)
-	if w.builder.Size() > batch.SmallBytes { // the drain may send it as it is
+	if w.builder.Size() > batch.SmallBytes { // the drain may send it unchanged
 		w.builder.SetCodec(w.Codec, 0)
 	}
 	if w.out, w.err = w.builder.AppendTo(w.out, batch.NoProducer); w.err == nil {
@@ -381,20 +388,20 @@ func (w *writer) flush() {
 	w.builder.Reset()
 }
 
-// Partition implements drain.Log, as do the methods below. The sink finds the target by it.
+// Partition implements drain.Log, as do the methods below. The sink uses it to find the target.
 func (v *view) Partition() metadata.PartitionID { return v.Log.Partition() }
 
-// StartOffset is always 0: Read reports deleted records.
+// StartOffset always returns 0, because Read reports deleted records.
 func (v *view) StartOffset() int64 { return 0 }
 
-// HighWatermark is the number of records.
+// HighWatermark returns the number of records.
 func (v *view) HighWatermark() int64 { return v.total }
 
-// EndOffset is the number of records.
+// EndOffset returns the number of records.
 func (v *view) EndOffset() int64 { return v.total }
 
-// EndOffsetForEpoch returns the end, since all batches have one epoch.
+// EndOffsetForEpoch returns the end offset, since all batches have the same epoch.
 func (v *view) EndOffsetForEpoch(int32) (int32, int64) { return viewEpoch, v.total }
 
-// Watch returns a channel that never gets a value.
+// Watch returns a channel that is never signaled.
 func (v *view) Watch() (<-chan struct{}, func()) { return nil, func() {} }

@@ -61,7 +61,8 @@ func (l *testLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
 	return l.Log.Read(offset, buf, min(maxBytes, 4<<10))
 }
 
-// difference describes how two values differ, or the first line in which two lists do. It returns "" if they are equal.
+// difference describes how two values differ, or the first line at which two lists differ. It returns "" if
+// they are equal.
 func difference(want, got any) string {
 	wantLines, _ := want.([]string)
 	gotLines, _ := got.([]string)
@@ -79,7 +80,7 @@ func difference(want, got any) string {
 	return ""
 }
 
-// searched returns the view of a log, and the result of its search.
+// searched returns the view of a log and the result of its search.
 func searched(t *testing.T, c Config, s Source) (*view, Progress) {
 	t.Helper()
 	s.End = s.Log.HighWatermark()
@@ -92,7 +93,8 @@ func searched(t *testing.T, c Config, s Source) (*view, Progress) {
 	return views[0], r.searched
 }
 
-// read returns the records of one Read as "timestamp value headers", or the number of those that are gone.
+// read returns the records from one Read as "timestamp value headers", or the number of records that are
+// gone.
 func read(t *testing.T, v *view, index int64, maxBytes int) (records []string, gone int) {
 	t.Helper()
 	b, err := v.Read(index, nil, maxBytes)
@@ -115,8 +117,9 @@ func read(t *testing.T, v *view, index int64, maxBytes int) (records []string, g
 	return records, 0
 }
 
-// A view has exactly the records of the range, although timestamps jump back and forth. A record keeps its index whatever was read
-// before, and whatever is deleted meanwhile: its sequence number depends on that.
+// A view contains exactly the records in the range, even though timestamps jump back and forth. A record
+// keeps its index regardless of what was read before or is deleted in the meantime, because its sequence
+// number depends on it.
 func TestViewNumbersRecordsOfRange(t *testing.T) {
 	const batches, perBatch, since, until = 1500, 10, 2000, 13000
 	random := rand.New(rand.NewPCG(1, 2))
@@ -181,7 +184,7 @@ func TestSearchReportsUnreadableRecords(t *testing.T) {
 	}
 	log.lose(0, drain.Range{})
 	if got, _ := read(t, v, 2, 1); !bytes.Contains([]byte(got[0]), log.Value(4)) {
-		t.Errorf("record 2 is %q, want that of offset 4", got[0])
+		t.Errorf("record 2 is %q, want the one at offset 4", got[0])
 	}
 }
 
@@ -195,8 +198,8 @@ func (l oneBatch) Read(_ int64, buf []byte, _ int) ([]byte, error) {
 	return append(buf, l.batch...), nil
 }
 
-// Records from before the clock was set are selected by their corrected time. A correction that comes after the search does
-// not change the view.
+// Records from before the clock was set are selected by their corrected timestamps. A correction that only
+// becomes available after the search does not change the view.
 func TestRecordsFromUnsetClock(t *testing.T) {
 	const bootAt, sinceBoot = 1_750_000_000_000, 5000
 	b := batch.NewBuilder(metadata.CodecNone)

@@ -8,19 +8,20 @@ import (
 	"testing"
 )
 
-// Crash ends a gateway at one step. The moments before and after a request, after an answer, and before and after a write
-// of state count as steps. All connections are closed then, and later steps fail.
+// Crash kills a gateway at a given step. The steps are the moments before and after a request, after a
+// response, and before and after a state write. At the chosen step all connections are closed, and later
+// steps fail.
 type Crash struct {
-	At   int           // the number of the step, from 1
-	Once bool          // later steps succeed: the gateway only loses its connections
-	Done chan struct{} // closed at the step
+	At   int           // the step at which to crash, counting from 1
+	Once bool          // later steps succeed, so the gateway only loses its connections
+	Done chan struct{} // closed when the step is reached
 
 	steps   atomic.Int64
 	network Network
 }
 
-// AtEveryStep calls test with a crash at step 1, 1+stride and so on, eight at a time, until a test ends before its
-// step. There must be at least stepsMin steps.
+// AtEveryStep calls test with a crash at step 1, 1+stride and so on, eight at a time, until a test finishes
+// before reaching its step. There must be at least stepsMin steps.
 func AtEveryStep(t *testing.T, stepsMin, stride int, test func(*Crash)) {
 	for at := 1; !t.Failed(); {
 		var last *Crash
@@ -41,7 +42,7 @@ func AtEveryStep(t *testing.T, stepsMin, stride int, test func(*Crash)) {
 	}
 }
 
-// Step counts a step. It returns an error from the crash on.
+// Step counts a step. It returns an error at the crash and, unless Once is set, at every later step.
 func (c *Crash) Step() error {
 	n := int(c.steps.Add(1))
 	if n == c.At {
@@ -53,7 +54,7 @@ func (c *Crash) Step() error {
 	return errors.New("crashed")
 }
 
-// Wrap returns a connection that ends with the crash.
+// Wrap returns a connection that is closed by the crash.
 func (c *Crash) Wrap(nc net.Conn) net.Conn {
 	return &Conn{Conn: c.network.Wrap(nc), BeforeWrite: func([]byte) error { return c.Step() }, AfterWrite: c.Step, AfterRead: c.Step}
 }

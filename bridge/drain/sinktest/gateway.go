@@ -17,20 +17,22 @@ import (
 // Epoch is the leader epoch of all records.
 const Epoch = 1
 
-// Setup has the settings that tests vary. The zero value is valid.
+// Setup holds the options that tests vary. The zero value is valid.
 type Setup struct {
 	State      *State
 	Quarantine *Quarantine
 	Config     drain.Config // Start sets Sink, State and Quarantine
 	Alone      bool         // see drain.Tenure
-	// PreferredBytes lowers that of the sink's traits, so that a small log becomes several merged batches.
+	// PreferredBytes caps the value in the sink's traits, so that even a small log yields several merged
+	// batches.
 	PreferredBytes int
 }
 
-// Unmerged is a Setup.PreferredBytes with which every stored batch is sent by itself, as it is when records trickle in.
+// Unmerged is the Setup.PreferredBytes value that makes every stored batch be sent on its own, as happens
+// when records trickle in.
 const Unmerged = 1
 
-// Preferring returns a sink whose senders prefer batches of at most this size.
+// Preferring returns a sink whose senders prefer batches of at most the given size.
 func Preferring(sink drain.Sink, bytes int) drain.Sink { return preferringSink{sink, bytes} }
 
 type preferringSink struct {
@@ -69,7 +71,7 @@ type Gateway struct {
 	done    chan struct{}
 }
 
-// Logger returns a logger that writes only if DRAIN_LOG is set.
+// Logger returns a logger that discards its output unless DRAIN_LOG is set.
 func Logger() *slog.Logger {
 	if os.Getenv("DRAIN_LOG") == "" {
 		return slog.New(slog.DiscardHandler)
@@ -77,7 +79,7 @@ func Logger() *slog.Logger {
 	return slog.Default()
 }
 
-// Start drains logs into a sink until the test ends, or Stop.
+// Start drains logs into a sink until the test ends or Stop is called.
 func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	t.Helper()
 	g := &Gateway{t: t, State: cmp.Or(s.State, NewState()), Quarantine: cmp.Or(s.Quarantine, &Quarantine{}), reports: NewState(), done: make(chan struct{})}
@@ -87,7 +89,7 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	c := s.Config
 	c.Sink, c.State, c.Quarantine, c.Logger = sink, g.State, g.Quarantine, cmp.Or(c.Logger, Logger())
 	if c.OnUnproven == nil {
-		c.OnUnproven = func(u drain.Unproven) { _ = drain.AddUnproven(g.reports, u) } // that state has no faults
+		c.OnUnproven = func(u drain.Unproven) { _ = drain.AddUnproven(g.reports, u) } // this state has no injected faults
 	}
 	g.Drainer = drain.New(c)
 	for _, l := range logs {
@@ -107,7 +109,7 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	return g
 }
 
-// AwaitDrained waits until all records of logs are drained, or stop is closed. stop may be nil.
+// AwaitDrained waits until all records in logs are drained or stop is closed. stop may be nil.
 func (g *Gateway) AwaitDrained(stop <-chan struct{}, logs ...*Log) {
 	g.t.Helper()
 	g.Until("all records are drained", func(drain.Status) bool {
@@ -115,16 +117,18 @@ func (g *Gateway) AwaitDrained(stop <-chan struct{}, logs ...*Log) {
 	})
 }
 
-// Cursor returns the offset behind the drained records of a log.
+// Cursor returns the offset just past the drained records of a log.
 func (g *Gateway) Cursor(l *Log) int64 {
 	at, _ := g.Drainer.Cursor(l.ID)
 	return at
 }
 
-// Reported returns the records that the gateway has reported as possible duplicates, unless its Config has an OnUnproven.
+// Reported returns the records that the gateway has reported as possible duplicates, unless its Config sets
+// OnUnproven.
 func (g *Gateway) Reported() []drain.Unproven { return drain.LoadUnproven(g.reports).Ranges }
 
-// Until waits for a status for which holds returns true. condition describes it in the failure message.
+// Until waits for a status for which holds returns true. condition describes that status in the failure
+// message.
 func (g *Gateway) Until(condition string, holds func(drain.Status) bool) (s drain.Status) {
 	g.t.Helper()
 	if !await.Until(func() bool { s = g.Drainer.Status(); return holds(s) }) {
@@ -133,7 +137,7 @@ func (g *Gateway) Until(condition string, holds func(drain.Status) bool) (s drai
 	return s
 }
 
-// Stop ends the drainer.
+// Stop stops the drainer and waits for it to exit.
 func (g *Gateway) Stop() {
 	g.cancel()
 	await.Value(g.t, g.done, "the drainer to stop")

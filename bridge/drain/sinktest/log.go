@@ -1,5 +1,5 @@
-// Package sinktest is for tests of a drain.Sink. It has a gateway that drains ([Start]), the log, the state
-// and the quarantine of this gateway, a network with failures, and a crash at each step ([AtEveryStep]).
+// Package sinktest provides helpers for testing a drain.Sink: a draining gateway ([Start]) with an in-memory
+// log, state and dead-letter queue, a faulty network, and crash injection at every step ([AtEveryStep]).
 package sinktest
 
 import (
@@ -16,15 +16,15 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Log is a drain.Log in memory. All its records are committed.
+// Log is an in-memory drain.Log in which all records are committed.
 type Log struct {
 	ID metadata.PartitionID
-	// Key returns the key of a record. If it is nil, all have the name of the stream.
+	// Key returns the key of a record. If it is nil, every key is the stream name.
 	Key func(offset int64) []byte
 	// Bytes is the minimum length of a value.
 	Bytes int
-	// Codec is that of the next batches. Tests in virtual time must not use zstd: its encoders are pooled and have
-	// channels, and synctest forbids the use of a channel in two bubbles.
+	// Codec is the codec for subsequent batches. Tests in virtual time must not use zstd, because its
+	// encoders are pooled and contain channels, and synctest forbids using a channel in two bubbles.
 	Codec metadata.Codec
 
 	mu       sync.Mutex
@@ -38,12 +38,12 @@ func NewLog(stream string, partition int32) *Log {
 	return &Log{ID: metadata.PartitionID{Stream: stream, Partition: partition}, Codec: metadata.CodecSnappy}
 }
 
-// Value returns the value of the record at an offset. It is unique.
+// Value returns the value of the record at offset, which is unique.
 func (l *Log) Value(offset int64) []byte {
 	return fmt.Appendf(nil, "%-*s", l.Bytes, fmt.Sprint(l.ID, "@", offset))
 }
 
-// Values returns the values of all records, except those at some offsets.
+// Values returns the values of all records except those at the given offsets.
 func (l *Log) Values(except ...int64) (all []string) {
 	for offset := range l.HighWatermark() {
 		if !slices.Contains(except, offset) {
@@ -53,7 +53,7 @@ func (l *Log) Values(except ...int64) (all []string) {
 	return all
 }
 
-// AppendRecords adds a batch of count records, each changed by edit.
+// AppendRecords appends a batch of count records, calling edit on each.
 func (l *Log) AppendRecords(t testing.TB, count int, edit func(*batch.Record)) {
 	t.Helper()
 	l.mu.Lock()
@@ -89,7 +89,7 @@ func (l *Log) Fill(t testing.TB, batches, count int) *Log {
 	return l
 }
 
-// Damage flips a bit in the byte at index of the batch that holds offset.
+// Damage flips a bit in the byte at index in the batch that contains offset.
 func (l *Log) Damage(offset int64, index int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -103,22 +103,22 @@ func (l *Log) Damage(offset int64, index int) {
 // Partition implements drain.Log, as do the methods below.
 func (l *Log) Partition() metadata.PartitionID { return l.ID }
 
-// StartOffset is always 0.
+// StartOffset always returns 0.
 func (l *Log) StartOffset() int64 { return 0 }
 
-// HighWatermark is the end.
+// HighWatermark returns the log end offset.
 func (l *Log) HighWatermark() int64 { l.mu.Lock(); defer l.mu.Unlock(); return l.end }
 
-// EndOffset is the end.
+// EndOffset returns the log end offset.
 func (l *Log) EndOffset() int64 { return l.HighWatermark() }
 
 // EndOffsetForEpoch returns the given epoch and the log end offset, since all records have the same epoch.
 func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch, l.EndOffset() }
 
-// Watch returns a channel that gets a value after each Append.
+// Watch returns a channel that is signaled after each append.
 func (l *Log) Watch() (<-chan struct{}, func()) { return l.watchers.Watch() }
 
-// Read returns whole batches.
+// Read appends whole batches to buf. It returns segstore.ErrOffsetOutOfRange if offset is past the end.
 func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

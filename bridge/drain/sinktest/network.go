@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Conn is a connection that calls functions around each Write, and after each Read. Their errors become that of
-// the call. Each may be nil.
+// Conn is a connection that calls hooks before and after each Write, and after each Read. An error from a
+// hook becomes the error of the call. Any hook may be nil.
 type Conn struct {
 	net.Conn
 	BeforeWrite           func(b []byte) error
@@ -39,14 +39,14 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Network has connections that tests can close, and whose answers they can drop.
+// Network tracks connections so that tests can close them or drop their responses.
 type Network struct {
 	mu    sync.Mutex
 	conns []net.Conn
-	lost  atomic.Int32 // number of calls of LoseAnswer
+	lost  atomic.Int32 // number of calls to LoseAnswer
 }
 
-// Wrap adds a connection.
+// Wrap adds a connection to the network.
 func (n *Network) Wrap(nc net.Conn) net.Conn {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -61,10 +61,10 @@ func (n *Network) Wrap(nc net.Conn) net.Conn {
 	}}
 }
 
-// LoseAnswer drops the next answer on each connection, and closes the connection.
+// LoseAnswer drops the next response on each connection and closes the connection.
 func (n *Network) LoseAnswer() { n.lost.Add(1) }
 
-// Cut closes all connections, those of TCP with a reset.
+// Cut closes all connections. TCP connections are reset.
 func (n *Network) Cut() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -77,15 +77,16 @@ func (n *Network) Cut() {
 	n.conns = nil
 }
 
-// Link is an uplink with a round trip and a rate. Its connections share the rate, which limits only what the gateway
-// sends. Bytes leave in the order of the writes, and none are lost.
+// Link simulates an uplink with a given round-trip time and bandwidth. Its connections share the bandwidth,
+// which only limits what the gateway sends. Bytes are transmitted in the order they were written, and none
+// are lost.
 type Link struct {
 	RoundTrip      time.Duration
 	BytesPerSecond int
 
 	mu     sync.Mutex
 	sent   int64
-	idleAt time.Time // when all that was written has been transmitted
+	idleAt time.Time // when everything written so far will have been transmitted
 }
 
 // LTE returns the reference workload's LTE link.
@@ -94,7 +95,7 @@ func LTE() *Link { return &Link{RoundTrip: 100 * time.Millisecond, BytesPerSecon
 // Satellite returns the reference workload's satellite link.
 func Satellite() *Link { return &Link{RoundTrip: 600 * time.Millisecond, BytesPerSecond: 256_000 / 8} }
 
-// Wrap leads a connection over the link.
+// Wrap routes a connection over the link.
 func (l *Link) Wrap(nc net.Conn) net.Conn { return newBuffered(nc, l.RoundTrip/2, l) }
 
 // Transmitted returns the number of bytes that have left the gateway.
@@ -104,7 +105,7 @@ func (l *Link) Transmitted() int64 {
 	return l.sent - int64(max(0, time.Until(l.idleAt).Seconds())*float64(l.BytesPerSecond))
 }
 
-// transmit queues n bytes, and returns when the last of them leaves the gateway.
+// transmit queues n bytes and returns the time at which the last of them leaves the gateway.
 func (l *Link) transmit(n int) time.Time {
 	now := time.Now()
 	if l == nil {
@@ -128,23 +129,23 @@ type buffered struct {
 	once    sync.Once
 	rest    []byte
 	delay   time.Duration
-	link    *Link // limits the rate of Write; nil: no limit
+	link    *Link // limits the rate of Write; nil means no limit
 }
 
-// chunk has the bytes of one Write or Read, or the error that ended the connection.
+// chunk holds the bytes of one Write or Read, or the error that closed the connection.
 type chunk struct {
 	b   []byte
-	at  time.Time // of the arrival
+	at  time.Time // arrival time
 	err error
 }
 
 const chunksMax = 256
 
-// Buffered returns a connection whose Write returns at once, like that of TCP. Bytes arrive after the
-// delay, in each direction.
+// Buffered returns a connection whose Write returns immediately, as it does with TCP. In each direction,
+// bytes arrive after the given delay.
 //
-// Tests in virtual time need it: the time stands still while a goroutine waits for a lock. So a Write
-// under a lock must not block.
+// Tests in virtual time need this because time stands still while a goroutine is waiting for a lock, so a
+// Write under a lock must not block.
 func Buffered(nc net.Conn, delay time.Duration) net.Conn { return newBuffered(nc, delay, nil) }
 
 func newBuffered(nc net.Conn, delay time.Duration, link *Link) net.Conn {
@@ -154,7 +155,7 @@ func newBuffered(nc net.Conn, delay time.Duration, link *Link) net.Conn {
 	return s
 }
 
-// Close ends the connection when the bytes that were written before have arrived.
+// Close closes the connection once the bytes written so far have arrived.
 func (bu *buffered) Close() error {
 	bu.once.Do(func() {
 		close(bu.done)

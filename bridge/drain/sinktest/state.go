@@ -9,9 +9,9 @@ import (
 	"cistern/bridge/drain"
 )
 
-// State is a drain.State in memory.
+// State is an in-memory drain.State.
 type State struct {
-	// Step is called before and after each write. If it returns an error before, nothing is written.
+	// Step is called before and after each write. If the first call returns an error, nothing is written.
 	Step func() error
 
 	mu      sync.Mutex
@@ -49,7 +49,8 @@ func (s *State) PutSync(key string, value []byte) error {
 	return s.Step()
 }
 
-// Survive returns the state after a crash: the values of PutSync, and if keepPuts is set also those of Put.
+// Survive returns the state as it would be after a crash. It contains the values written by PutSync and, if
+// keepPuts is set, those written by Put.
 func (s *State) Survive(keepPuts bool) *State {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -61,10 +62,10 @@ func (s *State) Survive(keepPuts bool) *State {
 	return n
 }
 
-// Quarantine is a drain.Quarantine in memory.
+// Quarantine is an in-memory drain.Quarantine.
 type Quarantine struct {
 	mu      sync.Mutex
-	batches map[string]drain.Poison // by name: see Names
+	batches map[string]drain.Poison // by name; see Names
 }
 
 // Add implements drain.Quarantine.
@@ -79,14 +80,14 @@ func (q *Quarantine) Add(p drain.Poison) error {
 	return nil
 }
 
-// Names returns partition, offsets and reason of each quarantined batch, like "s/0@10-19 REASON".
+// Names returns the partition, offsets and reason of each dead-lettered batch, such as "s/0@10-19 REASON".
 func (q *Quarantine) Names() []string {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return slices.Sorted(maps.Keys(q.batches))
 }
 
-// Get returns the batch with one of Names.
+// Get returns the batch with the given name; see Names.
 func (q *Quarantine) Get(name string) drain.Poison {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -18,15 +18,15 @@ func TestALPN(t *testing.T) {
 	for name, test := range map[string]struct {
 		url, alpn      string
 		hasCertificate bool
-		accepted       []string // by the server; nil: it ignores ALPN
-		offers         string   // of each handshake
+		accepted       []string // protocols that the server accepts; nil if it ignores ALPN
+		offers         string   // protocols offered in each handshake
 		fails          bool
 	}{
 		"AWS":                     {url: aws + ":443", hasCertificate: true, offers: "[[x-amzn-mqtt-ca]]"},
 		"AWS with a password":     {url: aws + ":443", offers: "[[mqtt]]"},
-		"usual port":              {url: aws, hasCertificate: true, offers: "[[]]"},
+		"default port":            {url: aws, hasCertificate: true, offers: "[[]]"},
 		"custom domain":           {url: "mqtts://iot.example.com:443", hasCertificate: true, offers: "[[x-amzn-mqtt-ca mqtt]]"},
-		"proxy for HTTPS":         {url: "mqtts://example.com:443", accepted: []string{"h2"}, offers: "[[mqtt] []]"},
+		"HTTPS proxy":             {url: "mqtts://example.com:443", accepted: []string{"h2"}, offers: "[[mqtt] []]"},
 		"configured":              {url: "mqtts://example.com:8443", alpn: "own", accepted: []string{"own"}, offers: "[[own]]"},
 		"configured and rejected": {url: "mqtts://example.com:443", alpn: "own", accepted: []string{"h2"}, offers: "[[own]]", fails: true},
 	} {
@@ -49,14 +49,14 @@ func TestALPN(t *testing.T) {
 			}
 			await.NoError(t, c.SetURL(test.url))
 			if _, err := c.Open(t.Context()); (err != nil) != test.fails {
-				t.Fatalf("got the error %v, want one: %v", err, test.fails)
+				t.Fatalf("got error %v, want error: %v", err, test.fails)
 			}
 			var offers [][]string
 			for len(hellos) > 0 {
 				offers = append(offers, <-hellos)
 			}
 			if got := fmt.Sprint(offers); got != test.offers {
-				t.Errorf("got the offers %s, want %s", got, test.offers)
+				t.Errorf("got offers %s, want %s", got, test.offers)
 			}
 		})
 	}

@@ -15,26 +15,29 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Config has the settings of a connection to a broker.
+// Config configures a connection to a broker.
 type Config struct {
 	Address  string // host:port
 	ClientID string
-	// Fallbacks are the URLs of other addresses of the broker, with the scheme of the first. Open tries them in order if Address fails.
+	// Fallbacks are alternative URLs for the broker, with the same scheme as the primary. Open tries them in
+	// order if Address fails.
 	Fallbacks []string
 	User      string // empty for none
 	Password  string
 	TLS       *tls.Config // nil for plain TCP
-	// ALPN is the protocol name in the TLS handshake (RFC 7301). If it is empty, only port 443 gets one: see protocols.
+	// ALPN is the protocol name to offer in the TLS handshake (RFC 7301). If it is empty, a default is
+	// offered on port 443 and none on other ports.
 	ALPN string
 
-	Timeout time.Duration // for TCP and TLS together, and again for CONNACK
+	Timeout time.Duration // applies to the TCP and TLS handshakes together, and separately to the wait for CONNACK
 	Dial    Dialer
 
-	isNamedByURL bool // SetURL has set TLS.ServerName
+	isNamedByURL bool // TLS.ServerName was derived from the URL by SetURL
 }
 
-// SetURL sets Address from a URL: mqtt://host[:1883], or with TLS mqtts://host[:8883]. If TLS has no
-// ServerName, the broker's certificate must be for this host.
+// SetURL sets Address from a URL of the form mqtt://host[:1883], or mqtts://host[:8883] with TLS. If TLS has
+// no ServerName, the broker's certificate is verified against the URL's host. It returns a [*url.Error] if
+// the URL cannot be parsed.
 func (c *Config) SetURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil {
@@ -50,7 +53,8 @@ func (c *Config) SetURL(text string) error {
 	return nil
 }
 
-// Open opens the TCP connection, and the TLS connection if TLS is set. If all addresses fail, it returns the error of the first.
+// Open opens a TCP connection, and performs the TLS handshake if TLS is set. If every address fails, it
+// returns the network or TLS error of the primary address.
 func (c *Config) Open(ctx context.Context) (net.Conn, error) {
 	nc, err := c.open(ctx)
 	if err == nil {
@@ -82,7 +86,7 @@ func (c *Config) open(ctx context.Context) (net.Conn, error) {
 	config := c.TLS.Clone()
 	config.NextProtos = protocols
 	nc, err := c.openTLS(ctx, config)
-	if isGuess := c.ALPN == "" && len(protocols) > 0; isGuess && rejectsALPN(err) { // a proxy for HTTPS may know only its own protocols
+	if isGuess := c.ALPN == "" && len(protocols) > 0; isGuess && rejectsALPN(err) { // an HTTPS proxy may reject protocols that it does not know
 		config.NextProtos = nil
 		nc, err = c.openTLS(ctx, config)
 	}
@@ -93,15 +97,16 @@ func (c *Config) open(ctx context.Context) (net.Conn, error) {
 	return nc, err
 }
 
-// hasOnlyCommonName reports whether a certificate has the host as its common name, and no alternative names. Go rejects these, but
-// Mosquitto accepts them, and most guides for a private CA produce them. Public CAs do not, so Open accepts them only from ca_file.
+// hasOnlyCommonName reports whether a certificate has host as its common name and no subject alternative
+// names. Go rejects such certificates, but Mosquitto accepts them, and most guides to setting up a private CA
+// produce them. Public CAs do not, so Open accepts them only if they are signed by a CA in ca_file.
 func hasOnlyCommonName(leaf *x509.Certificate, host string) bool {
 	return len(leaf.DNSNames)+len(leaf.IPAddresses) == 0 && strings.EqualFold(leaf.Subject.CommonName, host)
 }
 
 // ALPN protocol names.
 const (
-	alpnMQTT = "mqtt"           // registered with IANA; AWS IoT Core takes it for custom authentication
+	alpnMQTT = "mqtt"           // registered with IANA; AWS IoT Core accepts it for custom authentication
 	alpnAWS  = "x-amzn-mqtt-ca" // AWS IoT Core with a client certificate
 )
 
@@ -118,10 +123,11 @@ func (c *Config) protocols() []string {
 	case isAWS:
 		return []string{alpnAWS}
 	}
-	return []string{alpnAWS, alpnMQTT} // AWS IoT Core may have a custom domain
+	return []string{alpnAWS, alpnMQTT} // this may be AWS IoT Core behind a custom domain
 }
 
-// rejectsALPN reports whether err is a server's alert no_application_protocol. Package tls exports no type for received alerts.
+// rejectsALPN reports whether err is a no_application_protocol alert from the server. It compares strings
+// because package tls exports no type for received alerts.
 func rejectsALPN(err error) bool {
 	const noApplicationProtocol = tls.AlertError(120)
 	op, ok := errors.AsType[*net.OpError](err)
@@ -141,14 +147,14 @@ func (c *Config) openTLS(ctx context.Context, config *tls.Config) (net.Conn, err
 	return t, nil
 }
 
-// PortHint returns advice if the broker has closed a connection from Open with err, instead of responding to CONNECT. Otherwise
-// it returns "".
+// PortHint returns a hint to append to err if err shows that the broker closed the connection instead of
+// responding to CONNECT. Otherwise it returns "".
 func (c *Config) PortHint(err error) string {
 	switch {
 	case !retry.HungUp(err):
 		return ""
 	case c.TLS == nil:
-		return ": if this port requires TLS, url has to begin with mqtts://"
+		return ": if this port requires TLS, url must start with mqtts://"
 	}
 	return ": TLS works, but then the broker closes the connection: check the client certificate, the client id and the broker's policy"
 }

@@ -13,22 +13,22 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Protocol is a variant of MQTT. Its values are those of the option protocol.
+// Protocol is a variant of MQTT. Its values are those of the "protocol" option.
 type Protocol string
 
 const (
-	// Auto is the best protocol that the broker accepts. It is only an argument of Candidates.
+	// Auto selects the best protocol that the broker accepts. It must be resolved with Candidates before use.
 	Auto Protocol = "auto"
 	// V5 is MQTT 5.
 	V5 Protocol = "5"
-	// V311Bridge is MQTT 3.1.1 with the bridge flag of Mosquitto (try_private). The flag gives each subscription the options No
-	// Local and Retain As Published, which MQTT 3.1.1 lacks.
+	// V311Bridge is MQTT 3.1.1 with Mosquitto's bridge flag (try_private). The flag gives every subscription
+	// the No Local and Retain As Published options, which MQTT 3.1.1 lacks.
 	V311Bridge Protocol = "3.1.1-bridge"
 	// V311 is standard MQTT 3.1.1.
 	V311 Protocol = "3.1.1"
 )
 
-// Version returns the version of the packets.
+// Version returns the packet format that the protocol uses.
 func (p Protocol) Version() packet.Version {
 	if p == V5 {
 		return packet.V5
@@ -36,8 +36,8 @@ func (p Protocol) Version() packet.Version {
 	return packet.V311
 }
 
-// Candidates returns the protocols to try if p is configured, the best first. "" counts as Auto. The bridge flag is only of use to
-// a client that subscribes.
+// Candidates returns the protocols to try when p is configured, best first. The empty string is treated as
+// Auto. The bridge flag is only tried for a client that subscribes, since others gain nothing from it.
 func (p Protocol) Candidates(subscribes bool) (all []Protocol) {
 	if p != V311Bridge && p != V311 {
 		all = append(all, V5)
@@ -49,23 +49,23 @@ func (p Protocol) Candidates(subscribes bool) (all []Protocol) {
 }
 
 var (
-	// ErrUnsupported reports that the broker has rejected the protocol of a CONNECT.
+	// ErrUnsupported means that the broker rejected the protocol version in CONNECT.
 	ErrUnsupported = errors.New("the broker does not support this version of MQTT")
-	// ErrProtocol is the error for an invalid or unexpected packet.
+	// ErrProtocol means that the broker sent an invalid or unexpected packet.
 	ErrProtocol = errors.New("the broker violated the MQTT protocol")
-	// ErrSilent is the error if PINGRESP is missing.
-	ErrSilent = errors.New("the broker did not answer PINGREQ in time")
+	// ErrSilent means that the broker did not send PINGRESP in time.
+	ErrSilent = errors.New("the broker did not respond to PINGREQ in time")
 )
 
-// Rejection is a packet of the broker with a reason code that means failure, or a DISCONNECT. Return codes of MQTT 3.1.1 are
-// translated to the reason codes of MQTT 5.
+// Rejection is the error for a DISCONNECT from the broker, or for any other packet with a failure reason
+// code. MQTT 3.1.1 return codes are translated to MQTT 5 reason codes.
 type Rejection struct {
 	Packet packet.Type
 	Reason packet.Reason
 	Text   string // the broker's Reason String and Server Reference
 }
 
-// NewRejection returns the Rejection for a packet with a reason code and properties.
+// NewRejection returns the Rejection for a packet with the given type, reason code and properties.
 func NewRejection(t packet.Type, r packet.Reason, p *packet.Properties) *Rejection {
 	e := &Rejection{Packet: t, Reason: r, Text: string(p.Field(packet.ReasonString))}
 	if server := p.Field(packet.ServerReference); len(server) > 0 {
@@ -74,7 +74,7 @@ func NewRejection(t packet.Type, r packet.Reason, p *packet.Properties) *Rejecti
 	return e
 }
 
-// Error returns what the broker did, and the name of the reason code in the MQTT standard.
+// Error describes what the broker did, using the reason code's name from the MQTT specification.
 func (r *Rejection) Error() string {
 	text := r.Reason.String()
 	if r.Reason == packet.Success {
@@ -85,14 +85,15 @@ func (r *Rejection) Error() string {
 	}
 	switch r.Packet {
 	case packet.TypeConnack:
-		return "the broker refuses the connection: " + text
+		return "the broker rejected the connection: " + text
 	case packet.TypeDisconnect:
-		return "the broker ended the connection: " + text
+		return "the broker closed the connection: " + text
 	}
-	return "the broker refuses it: " + text
+	return "the broker rejected it: " + text
 }
 
-// DisconnectError returns the *Rejection in the body of a DISCONNECT, or ErrProtocol if that is malformed.
+// DisconnectError decodes the body of a DISCONNECT into a [*Rejection]. It returns an error wrapping
+// [ErrProtocol] if the body is malformed.
 func DisconnectError(v packet.Version, body []byte) error {
 	var d packet.Disconnect
 	if err := d.Decode(v, body); err != nil {
@@ -101,7 +102,8 @@ func DisconnectError(v packet.Version, body []byte) error {
 	return NewRejection(packet.TypeDisconnect, d.Reason, &d.Properties)
 }
 
-// ConnackError returns the error for a return code of MQTT 3.1.1: nil, ErrUnsupported or a *Rejection.
+// ConnackError converts an MQTT 3.1.1 CONNACK return code (section 3.2.2.3) to nil, [ErrUnsupported] or a
+// [*Rejection].
 func ConnackError(code byte) error {
 	reasons := map[byte]packet.Reason{2: packet.ClientIdentifierNotValid, 3: packet.ServerUnavailable, 4: packet.BadUserNameOrPassword, 5: packet.NotAuthorized}
 	reason, isKnown := reasons[code]
@@ -119,35 +121,38 @@ func ConnackError(code byte) error {
 // NeverExpires is the Session.Expiry of a session that the broker keeps until it is deleted, as in MQTT 3.1.1.
 const NeverExpires = (1<<32 - 1) * time.Second
 
-// Session has the fields of CONNECT beside the credentials. The numbers are limits for MQTT 5 brokers; 0 is no limit.
+// Session holds the CONNECT fields other than the credentials. The limits apply only to MQTT 5 brokers, and 0
+// means no limit.
 type Session struct {
-	Expiry         time.Duration // 0: a clean session. With MQTT 3.1.1, any other value is NeverExpires
+	Expiry         time.Duration // 0 for a clean session; MQTT 3.1.1 treats any other value as NeverExpires
 	KeepAlive      time.Duration
-	ReceiveMaximum int // unacknowledged messages
-	MaxPacketSize  int // in bytes. The broker drops larger messages without notice, so a subscriber should set none
+	ReceiveMaximum int // maximum number of unacknowledged messages
+	MaxPacketSize  int // in bytes; the broker silently drops larger messages, so subscribers should leave it at 0
 
-	// StateTopic gets the retained message StateUp at the broker, and StateDown when the connection has ended; "" for none.
+	// StateTopic, if set, is a topic on the broker that receives the retained message StateUp on connect and
+	// StateDown on disconnect.
 	StateTopic string
 	NoRetain   bool // the broker rejects retained messages
 }
 
-// MaxResponseSize is the size limit of packets other than PUBLISH, in bytes. It is the first limit of Conn.In.
+// MaxResponseSize is the size limit, in bytes, for packets other than PUBLISH. It is the initial limit of
+// Conn.In.
 const MaxResponseSize = 64 << 10
 
 // Conn is a connection that the broker has accepted.
 type Conn struct {
 	Net            net.Conn
-	In             *packet.Reader // reads Net, behind CONNACK
+	In             *packet.Reader // reads from Net, starting after CONNACK
 	Protocol       Protocol
 	SessionPresent bool              // the broker had a session for the client id
-	Properties     packet.Properties // of CONNACK; empty with MQTT 3.1.1
+	Properties     packet.Properties // from CONNACK; empty with MQTT 3.1.1
 
 	clientID string
 	session  Session
 	received atomic.Int64
 }
 
-// BytesReceived returns the number of bytes that In has read. Any goroutine may call it.
+// BytesReceived returns the number of bytes that In has read. It is safe for concurrent use.
 func (c *Conn) BytesReceived() int64 { return c.received.Load() }
 
 type countingReader struct{ *Conn }
@@ -158,7 +163,8 @@ func (r countingReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// PingInterval returns interval, or less if the properties of a CONNACK set a shorter keep alive (MQTT 5, section 3.2.2.3.14).
+// PingInterval returns interval, shortened if the CONNACK properties set a lower Server Keep Alive (MQTT 5,
+// section 3.2.2.3.14).
 func PingInterval(connack *packet.Properties, interval time.Duration) time.Duration {
 	if seconds := connack.Number(packet.ServerKeepAlive, 0); seconds > 0 {
 		return min(interval, time.Duration(seconds)*time.Second/2)
@@ -166,8 +172,9 @@ func PingInterval(connack *packet.Properties, interval time.Duration) time.Durat
 	return interval
 }
 
-// Disconnect sends DISCONNECT, and closes the connection when the broker has, or after timeout. So the broker has read everything
-// before the next connection with the same client id. No other goroutine may be reading.
+// Disconnect sends DISCONNECT, waits up to timeout for the broker to close the connection, and then closes
+// it. Waiting ensures that the broker has read everything before the same client ID connects again. No other
+// goroutine may be reading from the connection.
 func (c *Conn) Disconnect(timeout time.Duration) {
 	defer c.Net.Close()
 	defer time.AfterFunc(timeout, func() { c.Net.Close() }).Stop()
@@ -177,8 +184,11 @@ func (c *Conn) Disconnect(timeout time.Duration) {
 	}
 }
 
-// Connect opens a connection, sends CONNECT and reads CONNACK. ctx may end after it has returned. Beside errors of the network it
-// returns ErrUnsupported, ErrProtocol or a *Rejection.
+// Connect opens a connection, sends CONNECT and reads CONNACK. Canceling ctx after Connect has returned does
+// not affect the connection.
+//
+// It returns [ErrUnsupported] if the broker does not support p, [ErrProtocol] if the response is invalid, and
+// a [*Rejection] if the broker rejects the client. Other errors come from the network.
 func (c *Config) Connect(ctx context.Context, p Protocol, s Session) (*Conn, error) {
 	nc, err := c.Open(ctx)
 	if err != nil {
@@ -197,7 +207,7 @@ func (c *Config) Connect(ctx context.Context, p Protocol, s Session) (*Conn, err
 	if err != nil {
 		nc.Close()
 		if r, ok := errors.AsType[*Rejection](err); ok && r.Reason == packet.RetainNotSupported && !s.NoRetain {
-			s.NoRetain = true // because of the will
+			s.NoRetain = true // the broker objected to the retained will
 			return c.Connect(ctx, p, s)
 		}
 		return nil, fmt.Errorf("%w%s", err, c.PortHint(err))
@@ -233,7 +243,7 @@ func (c *Conn) readConnack() error {
 		return fmt.Errorf("%w: its first packet is %s, not CONNACK", ErrProtocol, h.Type)
 	}
 	v := c.Protocol.Version()
-	if v == packet.V5 && len(body) == 2 { // a response in the format of MQTT 3.1.1
+	if v == packet.V5 && len(body) == 2 { // the broker responded in MQTT 3.1.1 format
 		if body[1] < byte(packet.UnspecifiedError) {
 			return ErrUnsupported
 		}
@@ -255,10 +265,12 @@ func (c *Conn) readConnack() error {
 	return nil
 }
 
-// Negotiate returns a connection with the first of the protocols that the broker accepts. disconnect ends one that it does not need.
+// Negotiate connects with the first of the given protocols that the broker accepts. It calls disconnect to
+// close connections that it opened only as a probe. All errors come from connect.
 //
-// Some brokers close the connection instead of rejecting a protocol, but so does any broker that is starting or stopping. So after such
-// a failure, Negotiate uses a later protocol only if the broker accepts that, and the better one fails both before and after it.
+// Some brokers close the connection instead of rejecting a protocol, but so does any broker that is starting
+// or stopping. After such a failure, Negotiate therefore falls back to a later protocol only if the broker
+// accepts it and the preferred protocol fails both before and after that attempt.
 func Negotiate[C any](protocols []Protocol, connect func(Protocol) (C, error), disconnect func(C)) (C, error) {
 	best, rest := protocols[0], protocols[1:]
 	c, err := connect(best)
@@ -284,7 +296,8 @@ func Negotiate[C any](protocols []Protocol, connect func(Protocol) (C, error), d
 	return c, err
 }
 
-// mayBeUnsupported reports whether a broker that lacks p may fail with err. The bridge flag is not standard, so any response to it is possible.
+// mayBeUnsupported reports whether err could come from a broker that does not support p. The bridge flag is
+// nonstandard, so a broker may respond to it in any way.
 func mayBeUnsupported(p Protocol, err error) bool {
 	if retry.HungUp(err) || errors.Is(err, ErrUnsupported) {
 		return true

@@ -18,18 +18,18 @@ import (
 func TestNegotiate(t *testing.T) {
 	denied := ConnackError(5)
 	for name, c := range map[string]struct {
-		responses map[Protocol][]error // the last one repeats; none: accepted
+		responses map[Protocol][]error // the last one repeats; empty means accepted
 		attempts  string
 		err       error
 	}{
-		"MQTT 5":                {attempts: "[5]"},
-		"wrong password":        {map[Protocol][]error{V5: {denied}}, "[5]", denied},
-		"old Mosquitto":         {map[Protocol][]error{V5: {ErrUnsupported}}, "[5 3.1.1-bridge]", nil},
-		"another old broker":    {map[Protocol][]error{V5: {ErrUnsupported}, V311Bridge: {ErrUnsupported}}, "[5 3.1.1-bridge 3.1.1]", nil},
-		"starting broker":       {map[Protocol][]error{V5: {io.EOF, nil}}, "[5 3.1.1-bridge closed 5]", nil},
-		"closes without a word": {map[Protocol][]error{V5: {io.EOF}, V311Bridge: {io.EOF}}, "[5 3.1.1-bridge 3.1.1 closed 3.1.1-bridge 3.1.1 closed 5 3.1.1]", nil},
-		"odd about the flag":    {map[Protocol][]error{V5: {ErrUnsupported}, V311Bridge: {denied}}, "[5 3.1.1-bridge 3.1.1 closed 3.1.1-bridge 3.1.1]", nil},
-		"closes, then denies":   {map[Protocol][]error{V5: {io.EOF}, V311Bridge: {io.EOF}, V311: {denied}}, "[5 3.1.1-bridge 3.1.1]", denied},
+		"MQTT 5":                 {attempts: "[5]"},
+		"wrong password":         {map[Protocol][]error{V5: {denied}}, "[5]", denied},
+		"old Mosquitto":          {map[Protocol][]error{V5: {ErrUnsupported}}, "[5 3.1.1-bridge]", nil},
+		"another old broker":     {map[Protocol][]error{V5: {ErrUnsupported}, V311Bridge: {ErrUnsupported}}, "[5 3.1.1-bridge 3.1.1]", nil},
+		"starting broker":        {map[Protocol][]error{V5: {io.EOF, nil}}, "[5 3.1.1-bridge closed 5]", nil},
+		"closes silently":        {map[Protocol][]error{V5: {io.EOF}, V311Bridge: {io.EOF}}, "[5 3.1.1-bridge 3.1.1 closed 3.1.1-bridge 3.1.1 closed 5 3.1.1]", nil},
+		"denies the bridge flag": {map[Protocol][]error{V5: {ErrUnsupported}, V311Bridge: {denied}}, "[5 3.1.1-bridge 3.1.1 closed 3.1.1-bridge 3.1.1]", nil},
+		"closes, then denies":    {map[Protocol][]error{V5: {io.EOF}, V311Bridge: {io.EOF}, V311: {denied}}, "[5 3.1.1-bridge 3.1.1]", denied},
 	} {
 		var attempts []Protocol
 		_, err := Negotiate(Auto.Candidates(true), func(p Protocol) (_ struct{}, err error) {
@@ -45,7 +45,7 @@ func TestNegotiate(t *testing.T) {
 	}
 }
 
-// The broker's certificate must come from a trusted CA, whatever happens to the check of its name.
+// The broker's certificate must be signed by a trusted CA, regardless of how its name is verified.
 func TestCertificateOfBroker(t *testing.T) {
 	ca, other := certstest.New(t, "ca"), certstest.New(t, "other")
 	issue := func(by *certstest.Authority, commonName string, names ...string) tls.Certificate {
@@ -55,17 +55,17 @@ func TestCertificateOfBroker(t *testing.T) {
 	for name, c := range map[string]struct {
 		certificate       tls.Certificate
 		skipsName, isGood bool
-		isFallback        bool // the host is the second address
+		isFallback        bool // the host is a fallback address
 	}{
-		"usual":                            {certificate: issue(ca, "x", "broker"), isGood: true},
-		"only a common name":               {certificate: issue(ca, "broker"), isGood: true},
-		"another common name":              {certificate: issue(ca, "x")},
-		"common name beside other names":   {certificate: issue(ca, "broker", "x")},
-		"common name from another CA":      {certificate: issue(other, "broker")},
-		"name not checked":                 {certificate: issue(ca, "x", "x"), skipsName: true, isGood: true},
-		"name not checked, another CA":     {certificate: issue(other, "broker", "broker"), skipsName: true},
-		"fallback":                         {certificate: issue(ca, "x", "broker"), isFallback: true, isGood: true},
-		"fallback with the primary's name": {certificate: issue(ca, "x", "down"), isFallback: true},
+		"usual":                              {certificate: issue(ca, "x", "broker"), isGood: true},
+		"only a common name":                 {certificate: issue(ca, "broker"), isGood: true},
+		"another common name":                {certificate: issue(ca, "x")},
+		"common name with alternative names": {certificate: issue(ca, "broker", "x")},
+		"common name from another CA":        {certificate: issue(other, "broker")},
+		"name not checked":                   {certificate: issue(ca, "x", "x"), skipsName: true, isGood: true},
+		"name not checked, another CA":       {certificate: issue(other, "broker", "broker"), skipsName: true},
+		"fallback":                           {certificate: issue(ca, "x", "broker"), isFallback: true, isGood: true},
+		"fallback with the primary's name":   {certificate: issue(ca, "x", "down"), isFallback: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{c.certificate}})
@@ -95,7 +95,7 @@ func TestCertificateOfBroker(t *testing.T) {
 				conn.Close()
 			}
 			if (err == nil) != c.isGood {
-				t.Errorf("got the error %v, want a connection: %t", err, c.isGood)
+				t.Errorf("got error %v, want success: %t", err, c.isGood)
 			}
 		})
 	}

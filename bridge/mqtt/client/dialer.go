@@ -10,15 +10,17 @@ import (
 )
 
 const (
-	writeBytes   = 16 << 10         // of one piece
-	writeTimeout = 30 * time.Second // without progress
+	writeBytes   = 16 << 10         // maximum size of one chunk
+	writeTimeout = 30 * time.Second // how long a write may make no progress
 )
 
-// Dialer dials a broker. If it is nil, a net.Dialer does.
+// Dialer dials a broker. A nil Dialer uses net.Dialer.
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Dial connects. A write to the connection fails if it makes no progress for 30 s. Other write deadlines
-// are ignored, since a large record can take minutes on a slow uplink.
+// Dial connects to address. Errors come from the network.
+//
+// A write to the returned connection fails if it makes no progress for 30 s. Write deadlines are ignored,
+// since a large record can take minutes to send over a slow uplink.
 func (d Dialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if d == nil {
 		d = new(net.Dialer).DialContext
@@ -30,7 +32,7 @@ func (d Dialer) Dial(ctx context.Context, network, address string) (net.Conn, er
 	return &chunkedConn{Conn: nc}, nil
 }
 
-// chunkedConn writes in pieces, each with its own timeout.
+// chunkedConn splits writes into chunks, each with its own timeout.
 type chunkedConn struct {
 	net.Conn
 	writing sync.Mutex

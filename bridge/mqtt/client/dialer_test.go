@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// A large write over a slow connection succeeds, although the client has set a short deadline. A write that
+// A large write over a slow connection succeeds even though the client has set a short deadline. A write that
 // makes no progress fails.
 func TestSlowConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		defer far.Close()
 		dial := Dialer(func(context.Context, string, string) (net.Conn, error) { return near, nil })
-		nc, err := dial.Dial(t.Context(), "tcp", "centre")
+		nc, err := dial.Dial(t.Context(), "tcp", "upstream")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -12,19 +12,20 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Link is a connection for a caller that subscribes. It sends PINGREQ while Next waits. One goroutine reads, and any may call Send and Close.
+// Link is a connection for a caller that subscribes. It sends PINGREQ while Next is blocked. Only one
+// goroutine may read, but Send and Close are safe for concurrent use.
 type Link struct {
 	*packet.Reader
 	Version packet.Version
-	QoS     byte // the highest that the broker supports
+	QoS     byte // the highest QoS that the broker supports
 	Resumes bool // the broker had a session for the client id
 
 	net      net.Conn
 	clientID string
 }
 
-// Link turns c into a Link, which sends PINGREQ after each interval. Next returns ErrSilent if nothing arrives within timeout after that.
-// c.In must not be used any more.
+// Link converts c into a Link that sends PINGREQ every interval. Next returns [ErrSilent] if nothing arrives
+// within timeout of a PINGREQ. c.In must not be used afterward.
 func (c *Conn) Link(interval, timeout time.Duration) *Link {
 	interval = PingInterval(&c.Properties, interval)
 	in := &pingingReader{net: c.Net, interval: interval, timeout: timeout, due: time.Now().Add(interval)}
@@ -32,7 +33,8 @@ func (c *Conn) Link(interval, timeout time.Duration) *Link {
 		QoS: byte(c.Properties.Number(packet.MaximumQoS, 2)), Resumes: c.SessionPresent, net: c.Net, clientID: c.clientID}
 }
 
-// Next is ReadPacket. A DISCONNECT becomes a *Rejection.
+// Next reads the next packet like [ReadPacket]. It also returns a [*Rejection] if the broker sends
+// DISCONNECT, and [ErrSilent] if the broker stops responding.
 func (l *Link) Next() (packet.Header, []byte, error) {
 	h, body, err := ReadPacket(l.Reader)
 	if err == nil && h.Type == packet.TypeDisconnect {
@@ -41,8 +43,9 @@ func (l *Link) Next() (packet.Header, []byte, error) {
 	return h, body, ExplainHangUp(err, l.clientID)
 }
 
-// ReadPacket is packet.Reader.Next, but returns the beginning of a PUBLISH that is too large, with Header.Cut set. The caller can then
-// acknowledge it, or the broker would send it again on each connection.
+// ReadPacket is like [packet.Reader.Next], except that it returns an oversized PUBLISH truncated, with
+// Header.Truncated set. This lets the caller acknowledge the message, which the broker would otherwise resend on
+// every connection. It returns [ErrProtocol] for an invalid packet. Other errors come from the network.
 func ReadPacket(in *packet.Reader) (packet.Header, []byte, error) {
 	h, body, err := in.Next()
 	invalid, isInvalid := errors.AsType[*packet.Error](err)
@@ -56,30 +59,31 @@ func ReadPacket(in *packet.Reader) (packet.Header, []byte, error) {
 	return h, nil, fmt.Errorf("%w: %w", ErrProtocol, err)
 }
 
-// ExplainHangUp adds the likely reasons to err if the broker has closed the connection without giving one.
+// ExplainHangUp annotates err with the likely reasons if the broker closed the connection without giving one.
 func ExplainHangUp(err error, clientID string) error {
 	if !retry.HungUp(err) {
 		return err
 	}
-	return fmt.Errorf("the broker ended the connection; if this repeats, read its log for the reason, such as another client with the id %q, "+
+	return fmt.Errorf("the broker closed the connection; if this keeps happening, check its log for the reason, such as another client with the id %q, "+
 		"a rate limit, a forbidden topic, or a message that is too large (%w)", clientID, err)
 }
 
-// Send writes whole packets. It fails after 30 s without progress.
+// Send writes one or more complete packets. It returns a network error if the write fails or makes no
+// progress for 30 s.
 func (l *Link) Send(packets []byte) error {
 	_, err := l.net.Write(packets)
 	return err
 }
 
-// Close closes the connection, which ends Next and Send.
+// Close closes the connection, which unblocks Next and Send.
 func (l *Link) Close() { l.net.Close() }
 
-// pingingReader reads a connection, and sends PINGREQ after each interval. Any byte counts as an answer, since PINGRESP may wait
-// behind a large message for minutes.
+// pingingReader reads from a connection and sends PINGREQ every interval. Any received byte counts as a
+// response, since PINGRESP can be stuck behind a large message for minutes.
 type pingingReader struct {
 	net               net.Conn
 	interval, timeout time.Duration
-	due               time.Time // of the next PINGREQ
+	due               time.Time // when the next PINGREQ is due
 }
 
 func (r *pingingReader) Read(b []byte) (int, error) {

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// A link sends one PINGREQ in each interval. A slow message is as good as PINGRESP. Silence ends the link.
+// A Link sends one PINGREQ per interval. A slowly arriving message counts as a PINGRESP, and silence makes
+// the Link fail.
 func TestLinkPings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const interval, timeout = time.Minute, 30 * time.Second

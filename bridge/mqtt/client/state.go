@@ -8,13 +8,15 @@ const (
 	StateDown = "0"
 )
 
-// AppendDisconnect appends the last packets of a clean end: DISCONNECT, and before it the state, since the broker then drops the will.
+// AppendDisconnect appends the packets for a clean disconnect: StateDown followed by DISCONNECT. The state is
+// published explicitly because DISCONNECT makes the broker discard the will.
 func (c *Conn) AppendDisconnect(dst []byte) []byte {
 	return (&packet.Disconnect{}).AppendTo(c.appendState(dst, StateDown), c.Protocol.Version())
 }
 
-// appendState appends the PUBLISH of a state, if the session has a state topic. It has QoS 0, so it needs no packet identifier of the
-// connection's owner. It is only lost with the connection, and then the will follows.
+// appendState appends a PUBLISH of state if the session has a state topic. It uses QoS 0 so that it needs no
+// packet identifier from the connection's owner. It can only be lost if the connection fails, in which case
+// the broker publishes the will.
 func (c *Conn) appendState(dst []byte, state string) []byte {
 	if c.session.StateTopic == "" {
 		return dst

@@ -13,33 +13,32 @@ import (
 )
 
 const (
-	seekInterval = time.Second // between attempts to open absent partitions
+	seekInterval = time.Second // between attempts to open unavailable partitions
 )
 
-// absentPartition is a partition that a subscription may match, and that can't be read now. The
-// subscription gets its records as soon as it can be read.
+// absentPartition is a partition that a subscription may match but that cannot currently be read. The
+// subscription receives its records as soon as it becomes readable.
 type absentPartition struct {
 	id metadata.PartitionID
-	// from is the first offset for the subscription. If the offset is not known yet, from is the Unix
-	// time of the first record, multiplied by -1. Of two subscriptions, the one with the larger value
-	// begins earlier. An offset is also earlier than any time, since only sessions that were away have
-	// offsets here.
+	// from is the subscription's first offset. If the offset is not known yet, from is the negated Unix time
+	// of the first record. Of two subscriptions, the one with the larger value starts earlier. An offset also
+	// counts as earlier than any time, since only sessions that were offline have offsets here.
 	from int64
-	// backAt becomes partitionReader.backAt. It is 0, or a time in the form of from.
+	// backAt is the value for partitionReader.backAt. It is either 0 or a time, encoded as in from.
 	backAt int64
 }
 
-// sinceNow returns absentPartition.from for the records that are published from now on.
+// sinceNow returns the absentPartition.from value that selects records published from now on.
 func sinceNow() int64 { return min(-1, -time.Now().Unix()) }
 
-// seeker is the search for absent partitions. Fanout.mu guards it.
+// seeker polls unavailable partitions until they can be read. It is guarded by Fanout.mu.
 type seeker struct {
-	subscriptions map[*subscription]struct{} // with absent partitions
-	timer         *time.Timer                // nil: no absent partitions
+	subscriptions map[*subscription]struct{} // subscriptions with unavailable partitions
+	timer         *time.Timer                // nil if no partition is unavailable
 }
 
-// findLogs returns the partitions that exist, and their logs. The log of a partition that can't be
-// read now is nil.
+// findLogs returns the partitions that exist, along with their logs. The log is nil for a partition that is
+// currently unavailable.
 func (f *Fanout) findLogs(ids []metadata.PartitionID) (exist []metadata.PartitionID, logs []Log) {
 	all, errs := make([]Log, len(ids)), make([]error, len(ids))
 	var found sync.WaitGroup
@@ -47,7 +46,7 @@ func (f *Fanout) findLogs(ids []metadata.PartitionID) (exist []metadata.Partitio
 	for i, id := range ids {
 		if p := f.partitions[id]; p != nil {
 			all[i] = p.log
-		} else { // in parallel: each may take seconds
+		} else { // open them in parallel, since each can take seconds
 			found.Go(func() { all[i], errs[i] = f.c.Logs(id) })
 		}
 	}
@@ -66,15 +65,15 @@ func (f *Fanout) findLogs(ids []metadata.PartitionID) (exist []metadata.Partitio
 	return exist, logs
 }
 
-// warnWaiting logs that a partition can't be read. Each partition has its own limit.
+// warnWaiting logs that a partition is unavailable. The log is rate-limited per partition.
 func (f *Fanout) warnWaiting(id metadata.PartitionID, err error) {
-	f.limiter.Log(id.String(), slog.LevelWarn, "mqtt: subscribers wait for a partition that can't be read now", "partition", id.String(), "error", err)
+	f.limiter.Log(id.String(), slog.LevelWarn, "mqtt: subscribers are waiting for an unavailable partition", "partition", id.String(), "error", err)
 }
 
-// firstOffsets returns where a new subscription begins in each partition, as in
-// absentPartition.from. If the reader has a subscription with the same filter that waits for the
-// partition, both begin at the same place. A session that was away gets all records of partitions
-// that were added meanwhile.
+// firstOffsets returns where a new subscription starts in each partition, encoded as in absentPartition.from.
+// If the reader already has a subscription with the same filter that is waiting for the partition, both start
+// at the same place. A session that was offline receives all records of any partitions that were added in the
+// meantime.
 func (r *Reader) firstOffsets(filter string, ids []metadata.PartitionID, logs []Log) []int64 {
 	r.f.mu.RLock()
 	saved, old := r.saved, map[metadata.PartitionID]int64{}
@@ -102,7 +101,7 @@ func (r *Reader) firstOffsets(filter string, ids []metadata.PartitionID, logs []
 		if logs[i] != nil {
 			at, err := firstOffset(logs[i], from)
 			if err != nil {
-				logs[i] = nil // it can't be read now
+				logs[i] = nil // treat the partition as unavailable
 			} else {
 				from = at
 			}
@@ -112,7 +111,7 @@ func (r *Reader) firstOffsets(filter string, ids []metadata.PartitionID, logs []
 	return all
 }
 
-// firstOffset returns the offset for absentPartition.from.
+// firstOffset resolves an absentPartition.from value to an offset.
 func firstOffset(log Log, from int64) (int64, error) {
 	if from >= 0 {
 		return from, nil
@@ -141,8 +140,8 @@ func firstOffset(log Log, from int64) (int64, error) {
 	return low, nil
 }
 
-// withSaved adds the partitions in which a session that was away has a position. If the routes have
-// changed meanwhile, it may have missed messages there.
+// withSaved adds the partitions in which a resumed session has a saved position. If the routes changed while
+// it was offline, it may have missed messages there.
 func (r *Reader) withSaved(partitions []metadata.PartitionID) []metadata.PartitionID {
 	r.f.mu.RLock()
 	defer r.f.mu.RUnlock()
@@ -155,7 +154,7 @@ func (r *Reader) withSaved(partitions []metadata.PartitionID) []metadata.Partiti
 	return all
 }
 
-// join adds a partition to a subscription. mu is held.
+// join adds a partition to the subscription. Fanout.mu must be held.
 func (s *subscription) join(id metadata.PartitionID, log Log, from int64) *scope {
 	pr := s.reader.partitionReader(id, log, from)
 	pr.users++
@@ -163,14 +162,14 @@ func (s *subscription) join(id metadata.PartitionID, log Log, from int64) *scope
 	return &s.scopes[len(s.scopes)-1]
 }
 
-// waitsFor reports whether a partition is absent for the subscription, which may be nil. mu is
-// held.
+// waitsFor reports whether the subscription is waiting for a partition to become available. s may be nil.
+// Fanout.mu must be held.
 func (s *subscription) waitsFor(id metadata.PartitionID) bool {
 	return s != nil && slices.ContainsFunc(s.absent, func(a absentPartition) bool { return a.id == id })
 }
 
-// rewind moves the reader back to the first offset of a subscription that has waited for the
-// partition. The reader's other subscriptions don't get these records again. mu is held.
+// rewind moves the reader back to the first offset of a subscription that had to wait for the partition. The
+// reader's other subscriptions do not receive these records again. Fanout.mu must be held.
 func (s *scope) rewind() {
 	for _, sub := range s.reader.subscriptions {
 		if other := sub.in(s.partition); other != nil && other != s {
@@ -180,7 +179,7 @@ func (s *scope) rewind() {
 	s.next = s.from
 }
 
-// seek starts the search for the absent partitions of a subscription. mu is held.
+// seek starts polling a subscription's unavailable partitions. f.mu must be held.
 func (f *Fanout) seek(sub *subscription) {
 	if len(sub.absent) == 0 {
 		return
@@ -194,26 +193,27 @@ func (f *Fanout) seek(sub *subscription) {
 	}
 }
 
-// stopSeeking ends the search for a subscription's absent partitions. mu is held.
+// stopSeeking stops polling a subscription's unavailable partitions. f.mu must be held.
 func (f *Fanout) stopSeeking(sub *subscription) {
 	delete(f.seeker.subscriptions, sub)
-	if f.seeker.timer != nil && len(f.seeker.subscriptions) == 0 && f.seeker.timer.Stop() { // otherwise findAbsent runs
+	if f.seeker.timer != nil && len(f.seeker.subscriptions) == 0 && f.seeker.timer.Stop() { // if Stop fails, findAbsent is already running
 		f.seeker.timer = nil
 	}
 }
 
-// renewRetained delivers the retained messages of a partition that was absent. The subscription has got those that the index
-// had without its log, and they may be outdated. mu is held.
+// renewRetained redelivers the retained messages of a partition that has become available. So far the
+// subscription has only received what the index held without the log, which may be stale. Fanout.mu must be
+// held.
 func (s *subscription) renewRetained(p *partition) {
 	if s.wantsRetained {
 		s.reader.f.running.Go(func() { s.deliverLate(p) })
 	}
 }
 
-// findAbsent adds the absent partitions that can be read now to their subscriptions.
+// findAbsent retries the unavailable partitions, and adds those that can now be read to their subscriptions.
 func (f *Fanout) findAbsent() {
 	logs := map[metadata.PartitionID]Log{}
-	starts := map[absentPartition]absentPartition{} // with offsets instead of times, for the partitions that can be read now
+	starts := map[absentPartition]absentPartition{} // the partitions that are readable again, with times resolved to offsets
 	f.mu.RLock()
 	for sub := range f.seeker.subscriptions {
 		for _, a := range sub.absent {

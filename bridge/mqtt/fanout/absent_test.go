@@ -21,7 +21,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// inbox is a Subscriber that takes all messages.
+// inbox is a Subscriber that accepts every message.
 type inbox struct {
 	mu  sync.Mutex
 	all []string
@@ -36,8 +36,8 @@ func (i *inbox) Deliver(m *record.Message, _ Delivery) bool {
 
 func (i *inbox) Flush() {}
 
-// wantPayloads waits 10 s, and checks the payloads that were delivered since the last call.
-// payloads is sorted.
+// wantPayloads waits 10 s and then checks the payloads delivered since the last call. payloads must be
+// sorted.
 func (i *inbox) wantPayloads(t *testing.T, event string, payloads ...string) {
 	t.Helper()
 	time.Sleep(10 * time.Second)
@@ -51,7 +51,7 @@ func (i *inbox) wantPayloads(t *testing.T, event string, payloads ...string) {
 	i.all = nil
 }
 
-// fakeSite has the logs of all partitions. Some can be made absent.
+// fakeSite holds the logs of all partitions. Individual partitions can be made unavailable.
 type fakeSite struct {
 	mu     sync.Mutex
 	logs   []*testLog   // by partition
@@ -84,7 +84,7 @@ func (site *fakeSite) partitions() (ids []metadata.PartitionID) {
 	return ids
 }
 
-// commit appends a message to each partition. Its payload ends with the number of the partition.
+// commit appends a message to each partition, with the partition number appended to its payload.
 func (site *fakeSite) commit(payload string) {
 	for n, log := range site.logs {
 		log.commit(&batch.Record{Key: []byte("a/b"), Value: fmt.Append(nil, payload, n), Timestamp: time.Now().UnixMilli()})
@@ -106,7 +106,7 @@ func mustSubscribe(t *testing.T, r *Reader, s packet.Subscription, partitions []
 	}
 }
 
-// restore continues a session from its saved positions.
+// restore resumes a session from its saved positions.
 func restore(t *testing.T, f *Fanout, b *inbox, saved map[metadata.PartitionID]int64, partitions []metadata.PartitionID, all ...packet.Subscription) *Reader {
 	t.Helper()
 	r := f.Join(b, "c", saved)
@@ -119,8 +119,8 @@ func restore(t *testing.T, f *Fanout, b *inbox, saved map[metadata.PartitionID]i
 	return r
 }
 
-// A client subscribes while a partition can't be read. When it can be read again, the client gets
-// all its messages since the subscription, even if the client was away meanwhile.
+// A client subscribes while a partition is unavailable. Once the partition is back, the client receives all
+// of its messages since the subscription, even if the client was offline in between.
 func TestAbsentPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(2)
@@ -134,35 +134,35 @@ func TestAbsentPartitions(t *testing.T) {
 		r := f.Join(b, "c", nil)
 		mustSubscribe(t, r, all, site.partitions())
 		site.commit("first")
-		b.wantPayloads(t, "partition 1 is absent", "first0")
+		b.wantPayloads(t, "partition 1 is unavailable", "first0")
 		if r.IsLive() {
-			t.Error("IsLive is true while a partition is absent")
+			t.Error("IsLive is true while a partition is unavailable")
 		}
 		saved := r.Positions()
 		r.Leave()
 
 		r = restore(t, f, b, saved, site.partitions(), all)
 		site.setAbsent(1, false)
-		b.wantPayloads(t, "partition 1 is found", "first1")
+		b.wantPayloads(t, "partition 1 is available", "first1")
 		site.commit("second")
-		b.wantPayloads(t, "all can be read", "second0", "second1")
+		b.wantPayloads(t, "all are available", "second0", "second1")
 		saved = r.Positions()
 		r.Leave()
 
 		site.commit("missed")
 		site.setAbsent(1, true)
 		r = restore(t, f, b, saved, site.partitions(), all)
-		b.wantPayloads(t, "partition 1 is absent again", "missed0")
+		b.wantPayloads(t, "partition 1 is unavailable again", "missed0")
 		site.commit("third")
 		site.setAbsent(1, false)
-		b.wantPayloads(t, "partition 1 is found again", "missed1", "third0", "third1")
+		b.wantPayloads(t, "partition 1 is available again", "missed1", "third0", "third1")
 		r.Leave()
 		f.Wait()
 	})
 }
 
-// While a session is away, the routes change. It gets its messages from the partitions that were
-// added, and from those that no route uses any more.
+// The routes change while a session is offline. It receives its messages both from partitions that were added
+// and from those that no route uses anymore.
 func TestPartitionsChangeWhileAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(1)
@@ -171,7 +171,7 @@ func TestPartitionsChangeWhileAway(t *testing.T) {
 		r := f.Join(b, "c", nil)
 		mustSubscribe(t, r, all, site.partitions())
 		site.commit("old")
-		b.wantPayloads(t, "at first", "old0")
+		b.wantPayloads(t, "initially", "old0")
 		saved := r.Positions()
 		saved[metadata.PartitionID{Stream: "gone"}] = 7
 		r.Leave()
@@ -179,14 +179,14 @@ func TestPartitionsChangeWhileAway(t *testing.T) {
 		site.logs = append(site.logs, newTestLog())
 		site.commit("after")
 		r = restore(t, f, b, saved, site.partitions()[1:], all)
-		b.wantPayloads(t, "back again", "after0", "after1", "before0")
+		b.wantPayloads(t, "after reconnecting", "after0", "after1", "before0")
 		r.Leave()
 		f.Wait()
 	})
 }
 
-// While a partition can't be read, a client subscribes several times to the same filter, as most
-// clients do when they connect again. It gets all messages since the first time.
+// While a partition is unavailable, a client subscribes to the same filter several times, as most clients do
+// when they reconnect. It receives all messages since the first subscription.
 func TestSubscribeAgainWhileAbsent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for n := range 8 { // the order in which subscriptions find their partition is random
@@ -203,14 +203,14 @@ func TestSubscribeAgainWhileAbsent(t *testing.T) {
 			subscribe("a/b")
 			subscribe("other")
 			site.commit("second")
-			if n%2 == 0 { // the client connects again
+			if n%2 == 0 { // the client reconnects
 				time.Sleep(2 * time.Second)
 				all, saved := r.Subscriptions(), r.Positions()
 				r.Leave()
 				r = restore(t, f, b, saved, site.partitions(), all...)
 			}
 			site.setAbsent(0, false)
-			if n%4 < 2 { // before the search finds the partition
+			if n%4 < 2 { // before polling finds the partition
 				subscribe("new")
 				subscribe("a/b")
 			}
@@ -221,8 +221,8 @@ func TestSubscribeAgainWhileAbsent(t *testing.T) {
 	})
 }
 
-// A client with QoS 0 gets no messages from the time when it was away. This also holds for a
-// partition that can be read only later.
+// A QoS 0 subscriber does not receive messages that were published while it was offline, even from a
+// partition that only becomes available later.
 func TestAbsentWhileAwayQoS0(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(1)
@@ -237,14 +237,13 @@ func TestAbsentWhileAwayQoS0(t *testing.T) {
 		r.Restored()
 		site.commit("new")
 		site.setAbsent(0, false)
-		b.wantPayloads(t, "the partition is found", "new0")
+		b.wantPayloads(t, "the partition is available", "new0")
 		r.Leave()
 		f.Wait()
 	})
 }
 
-// While partitions can't be read, clients connect and disconnect. There is still only one search at
-// a time.
+// Clients connect and disconnect while partitions are unavailable, but only one poll runs at a time.
 func TestOneSearchForAbsentPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
@@ -273,7 +272,7 @@ func TestOneSearchForAbsentPartitions(t *testing.T) {
 	})
 }
 
-// While a partition can't be read, one line is logged each minute, not one for each subscriber.
+// An unavailable partition is logged once a minute, not once per subscriber.
 func TestAbsentPartitionIsLoggedEachMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(2)
@@ -308,7 +307,8 @@ func (site *fakeSite) missQoS0And1(payload string) {
 	}
 }
 
-// A delivery has the lower QoS of message and subscription. At QoS 0 it is queued only with Config.QueueQoS0.
+// A delivery uses the lower of the message's and the subscription's QoS. QoS 0 deliveries are queued only
+// with Config.QueueQoS0.
 func TestQoS0IsNotQueued(t *testing.T) {
 	for _, tc := range []struct {
 		qos   packet.Options
@@ -340,7 +340,7 @@ func TestQoS0IsNotQueued(t *testing.T) {
 	}
 }
 
-// The same holds for a shared subscription whose members were all away.
+// The same applies to a shared subscription whose members were all offline.
 func TestQoS0IsNotQueuedForSharedSubscriptions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(1)
@@ -354,7 +354,7 @@ func TestQoS0IsNotQueuedForSharedSubscriptions(t *testing.T) {
 		site.missQoS0And1("missed")
 		r = restore(t, f, b, map[metadata.PartitionID]int64{}, site.partitions(), shared)
 		site.missQoS0And1("new")
-		b.wantPayloads(t, "a member is back", "missed1", "new0", "new1")
+		b.wantPayloads(t, "a member has reconnected", "missed1", "new0", "new1")
 		r.Leave()
 		f.Wait()
 	})

@@ -6,29 +6,29 @@ import (
 	"time"
 )
 
-// tailLimits are the limits of tails. Tests use smaller ones.
+// tailLimits holds the tuning parameters for tails. Tests use smaller values.
 type tailLimits struct {
-	readBytes   int   // size of a Log.Read; one batch may be larger
-	catchUps    int   // catch-up tails of all partitions that run at a time
-	turnReads   int   // reads after which a catch-up tail ends if other readers wait for one
-	joinRecords int64 // a reader may join a catch-up tail that is behind it by this number of records
+	readBytes   int   // bytes per Log.Read; a single batch may exceed it
+	catchUps    int   // concurrent catch-up tails, across all partitions
+	turnReads   int   // reads after which a catch-up tail stops if other readers are waiting
+	joinRecords int64 // a reader may join a catch-up tail that is up to this many records behind it
 }
 
 var defaultTailLimits = tailLimits{readBytes: 64 << 10, catchUps: 8, turnReads: 64, joinRecords: 10_000}
 
 const (
-	// Sessions that come back, and are far behind, wait for each other, to read the log together.
-	// The wait ends when none has come for gatherQuiet, and after gatherMax at the latest.
+	// Reconnecting sessions that are far behind wait for each other so that they can read the log together.
+	// The wait ends when no session has arrived for gatherQuiet, or after gatherMax at the latest.
 	gatherQuiet = 200 * time.Millisecond
 	gatherMax   = 3 * time.Second
 )
 
-// attach makes a reader without a tail a member of the live tail. If the reader is behind, it waits
-// for a catch-up tail instead. mu is held.
+// attach adds a reader that has no tail to the live tail, or queues it for a catch-up tail if it is behind.
+// f.mu must be held.
 func (f *Fanout) attach(pr *partitionReader) {
 	p, r := pr.partition, pr.reader
 	if r.holds > 0 || len(r.retained) > 0 || pr.users == 0 || pr.isWaiting || pr.tail.Load() != nil {
-		return // a reader that is held, or gets retained messages, is attached later: see resume
+		return // a reader that is on hold or receiving retained messages is attached later, by resume
 	}
 	behind := p.live.next.Load() - pr.next
 	pr.isReturning = pr.isReturning && behind > f.limits.joinRecords
@@ -44,7 +44,7 @@ func (f *Fanout) attach(pr *partitionReader) {
 	f.enqueue(p)
 }
 
-// gather delays the catch-up tail for sessions that come back. mu is held.
+// gather delays the catch-up tail so that more reconnecting sessions can join it. f.mu must be held.
 func (f *Fanout) gather(p *partition) {
 	now := time.Now()
 	if p.gathering != nil {
@@ -62,8 +62,8 @@ func (f *Fanout) gather(p *partition) {
 	})
 }
 
-// enqueue queues a partition for a catch-up tail if a reader waits for one, and is not delayed. mu
-// is held.
+// enqueue queues a partition for a catch-up tail if it has a waiting reader that is not being delayed. f.mu
+// must be held.
 func (f *Fanout) enqueue(p *partition) {
 	if p.isQueued || p.pause != nil || p.oldest() == nil {
 		return
@@ -76,8 +76,8 @@ func (f *Fanout) enqueue(p *partition) {
 	}
 }
 
-// oldest returns the reader that has waited longest for a catch-up tail. It ignores the readers
-// that gather delays, and returns nil if there are no others. mu is held.
+// oldest returns the reader that has waited longest for a catch-up tail, or nil if there is none. It ignores
+// readers that are being delayed by gather. Fanout.mu must be held.
 func (p *partition) oldest() *partitionReader {
 	for _, pr := range p.behind {
 		if !pr.isReturning || p.gathering == nil {
@@ -87,7 +87,7 @@ func (p *partition) oldest() *partitionReader {
 	return nil
 }
 
-// catchUp runs one catch-up tail after the other while readers wait.
+// catchUp runs catch-up tails one after another until no readers are waiting.
 func (f *Fanout) catchUp() {
 	for t := f.nextCatchUp(); t != nil; t = f.nextCatchUp() {
 		var err error
@@ -97,8 +97,7 @@ func (f *Fanout) catchUp() {
 	}
 }
 
-// nextCatchUp returns a catch-up tail for the partition that has waited longest, or nil if none
-// waits.
+// nextCatchUp returns a catch-up tail for the partition that has waited longest, or nil if none is waiting.
 func (f *Fanout) nextCatchUp() *tail {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -110,7 +109,7 @@ func (f *Fanout) nextCatchUp() *tail {
 		if first == nil || p.pause != nil {
 			continue
 		}
-		next := first.next // or the position of a reader that is only a little behind the first one
+		next := first.next // lowered below to include readers that are only slightly further behind
 		for _, pr := range p.behind {
 			if pr.next > first.next-f.limits.joinRecords {
 				next = min(next, pr.next)
@@ -126,8 +125,8 @@ func (f *Fanout) nextCatchUp() *tail {
 	return nil
 }
 
-// takeWaiting adds the waiting readers with a similar position to the members of a catch-up tail.
-// mu is held.
+// takeWaiting adds the waiting readers near the catch-up tail's position to its members. Fanout.mu must be
+// held.
 func (t *tail) takeWaiting() {
 	next := t.next.Load()
 	t.p.behind = slices.DeleteFunc(t.p.behind, func(pr *partitionReader) bool {
@@ -141,8 +140,8 @@ func (t *tail) takeWaiting() {
 	})
 }
 
-// skipToMembers is called after a member of a catch-up tail has refused a record. It skips the
-// records that no other member needs, and returns false if there is no other member.
+// skipToMembers is called after a member of a catch-up tail has rejected a record. It skips the records that
+// none of the remaining members need, and returns false if no members remain.
 func (t *tail) skipToMembers() bool {
 	t.f.mu.RLock()
 	defer t.f.mu.RUnlock()
@@ -160,8 +159,8 @@ func (t *tail) skipToMembers() bool {
 	return true
 }
 
-// continues reports whether a catch-up tail has to read more. err is the error of its last read. If
-// the tail ends, its members join the live tail, or wait for another catch-up tail.
+// continues reports whether a catch-up tail should keep reading. err is the result of its last read. If the
+// tail stops, its members either join the live tail or queue for another catch-up tail.
 func (t *tail) continues(err error) bool {
 	f := t.f
 	f.mu.Lock()
@@ -185,7 +184,7 @@ func (t *tail) continues(err error) bool {
 	return false
 }
 
-// pause delays the next catch-up tail of a partition that can't be read now. mu is held.
+// pause delays the next catch-up tail of an unavailable partition. f.mu must be held.
 func (f *Fanout) pause(p *partition) {
 	p.pause = time.AfterFunc(pauseMax, func() {
 		f.mu.Lock()

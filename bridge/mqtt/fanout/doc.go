@@ -1,54 +1,54 @@
 // Package fanout delivers the committed records of all partitions to MQTT subscribers.
 //
-// Each session has a [Reader], with a position in every partition that its subscriptions may match.
-// There is no queue that can overflow. A subscriber without room refuses a message, and gets it
-// later from the log. So a burst of messages never disconnects a subscriber, and a client that was
-// away gets all messages that retention has kept, except for those at QoS 0 ([Config.QueueQoS0]).
+// Each session has a [Reader], which tracks a position in every partition that its subscriptions may match.
+// There is no queue that can overflow: a subscriber that cannot accept a message rejects it, and later
+// receives it from the log. As a result, a burst of messages never disconnects a subscriber, and a client
+// that was offline receives every message that is still within retention, except those at QoS 0 (see
+// [Config.QueueQoS0]).
 //
 //	               ┌▶ live tail ────────▶ subscribers that keep up
 //	log of a       │
 //	partition ─────┤
-//	               └▶ catch-up tails ───▶ subscribers that are behind, or come back
+//	               └▶ catch-up tails ───▶ subscribers that are behind or reconnecting
 //
-// A tail reads a partition from one offset on. For each record it finds the matching subscriptions
-// in one tree, and offers the message to its members that have one of them. The live tail runs while the
-// partition has readers. A reader that is behind the live tail waits for a catch-up tail. When the
-// catch-up tail has reached the live tail, its members join the live tail.
+// A tail reads a partition sequentially from some offset. It looks up the matching subscriptions for each
+// record in a single topic tree, and offers the message to those of its members that own one. The live tail
+// runs as long as the partition has readers. A reader that is behind the live tail waits for a catch-up tail.
+// Once the catch-up tail reaches the live tail, its members move to the live tail.
 //
-// Readers with almost the same position share a catch-up tail, since thousands of sessions come
-// back after a power cut. Few catch-up tails run at a time, since each has a buffer. If other
-// readers wait, a catch-up tail ends after some reads, and its members wait for the next one.
+// Readers at nearly the same position share a catch-up tail, because thousands of sessions reconnect after a
+// power failure. Only a few catch-up tails run concurrently, because each needs a buffer. If other readers
+// are waiting, a catch-up tail stops after a number of reads, and its members queue for the next one.
 //
-// Imported and replayed records are offered to no subscriber: see [message.IsCopy].
+// Imported and replayed records are never offered to subscribers; see [record.IsCopy].
 //
-// While a log can't be read, its subscribers wait. Records that are deleted or lost for good are
-// skipped and counted. After an unclean election, new records may have offsets that subscribers
-// have already passed. These subscribers miss the records, and they are not counted.
+// While a log is unavailable, its subscribers wait. Records that have been deleted or permanently lost are
+// skipped and counted. After an unclean leader election, new records may reuse offsets that subscribers have
+// already passed. Those subscribers miss the records, and the loss is not counted.
 //
 // # QoS 0
 //
-// Subscribers at the publisher's gateway get a QoS 0 message before it is committed: see
-// [Fanout.PublishEarly]. When the live tail reads its record, it skips these subscribers. A reader
-// that falls behind has a list of the messages that it got early, and skips their records. After it
-// has caught up, it gets messages early again as soon as the live tail has read all older ones.
+// Subscribers on the publisher's gateway receive a QoS 0 message early, before it is committed; see
+// [Fanout.PublishEarly]. The live tail skips these subscribers when it reads the message's record. A reader
+// that falls behind keeps a list of the messages that it received early, and skips their records. After it
+// catches up, early delivery resumes as soon as the live tail has read all older messages.
 //
-// # A full disk
+// # Full disk
 //
-// A message that could not be stored goes through the live tail too, at the offset that it would have
-// had: see [Fanout.PublishUnstored]. Only the members of that tail get it, so no subscriber sees it
-// ahead of an older record.
+// A message that could not be stored also passes through the live tail, at the offset that it would have had;
+// see [Fanout.PublishUnstored]. Only members of the live tail receive it, so no subscriber sees it ahead of
+// an older record.
 //
 // # Shared subscriptions
 //
-// A [Share] is a subscriber with readers of its own, one for each partition that this gateway
-// serves. It delivers each message to one of the members that are connected here. The gateways
-// agree in the table [Site] on the partitions that each of them serves, and continue from each
-// other's positions. Members that may receive only some of the topics can't make the others miss messages:
-// see sharerights.go.
+// A [Share] is a subscriber with its own readers, one for each partition that this gateway serves. It
+// delivers each message to one of the locally connected members. The gateways use the [Site] table to agree
+// on who serves which partition, and to resume from each other's positions. A member that is allowed to
+// receive only some of the topics cannot cause the others to miss messages; see shareacl.go.
 //
-// # Locks
+// # Locking
 //
-// Fanout.mu guards the tree and all positions. Tails hold it for reading while they deliver one
-// record, so they run in parallel. A Subscriber may take its own lock in Deliver and Flush, and
-// must not hold it when it calls a method of Reader, except Resume.
+// Fanout.mu guards the tree and all positions. Tails hold the read lock while they deliver a record, so they
+// can run in parallel. A Subscriber may acquire its own lock in Deliver and Flush, and must not hold that
+// lock when it calls any Reader method other than Resume.
 package fanout

@@ -15,41 +15,42 @@ import (
 )
 
 const (
-	// earlyMax and earlyBytesMax limit the early messages of one partition.
+	// earlyMax and earlyBytesMax limit the number and total size of early messages per partition.
 	earlyMax, earlyBytesMax = 4096, 1 << 20
-	// probeInterval is longer than most records take to be committed.
+	// probeInterval is longer than it takes to commit most records.
 	probeInterval = 10 * time.Second
-	// settleTime is longer than the time between PublishEarly and the append of the record.
+	// settleTime is an upper bound on the time between PublishEarly and the append of the record.
 	settleTime = 100 * time.Millisecond
-	// maxHold is how long a held message keeps later ones from being offered early. Its partition may have no leader.
+	// maxHold limits how long a held message blocks the early delivery of later ones, since its partition may
+	// have no leader.
 	maxHold = time.Second
 )
 
-// earlyMessages has the QoS 0 messages of one partition that were published at this gateway, and
-// whose records the live tail has not read yet. The records of one gateway are in the order in
-// which they were appended.
+// earlyMessages tracks the QoS 0 messages of one partition that were published on this gateway and whose
+// records the live tail has not read yet. Records from one gateway appear in the log in the order in which
+// they were appended.
 type earlyMessages struct {
 	memory packet.Budget
-	added  chan struct{} // gets a value when there are new messages, here or in unstoredQueue
+	added  chan struct{} // signaled when there are new messages, here or in unstoredQueue
 	isNew  atomic.Bool   // there are new messages
 
 	mu      sync.Mutex
 	entries []entry // oldest first
-	first   uint64  // number of entries[0]
-	next    uint64  // number of the entry to offer next
-	bytes   int     // size of the messages
-	full    int     // entries of kind entryFull
-	// probe is one of the messages for which there was no room. When its record is read, all older
-	// entries are removed. Otherwise messages that were never stored, as in an outage, could take
-	// the room for ever.
+	first   uint64  // sequence number of entries[0]
+	next    uint64  // sequence number of the next entry to offer
+	bytes   int     // total size of the messages
+	full    int     // number of entries of kind entryFull
+	// probe identifies one of the messages that did not fit. When its record is read, all older entries are
+	// removed. Without it, messages that were never stored, for example during an outage, could occupy the
+	// space forever.
 	probe struct {
 		at  time.Time
 		sum uint64
 	}
-	inOrder bool // all entries were published after the last record that was read; false if that is not known
+	inOrder bool // all entries are known to have been published after the last record that was read
 }
 
-// entry is a message, or stands for missing ones.
+// entry is either a message or a placeholder for missing messages.
 type entry struct {
 	kind    entryKind
 	at      time.Time // when it was added
@@ -61,50 +62,50 @@ type entry struct {
 type entryKind byte
 
 const (
-	entryNew     entryKind = iota // a message that was not offered yet
-	entryOffered                  // its record was not read yet
+	entryNew     entryKind = iota // the message has not been offered yet
+	entryOffered                  // offered, but its record has not been read yet
 	entryRead                     // the live tail has read its record
-	// Messages may be missing before this entry, since no reader wanted them then. A reader that
-	// has come since gets them from the log.
+	// entryGap marks a point where messages may be missing because no reader wanted them at the time. A
+	// reader that has joined since then receives them from the log.
 	entryGap
-	// Messages are missing, since there was no room. All readers get messages from the log until
-	// the live tail has read the missing ones.
+	// entryFull marks a point where messages are missing because they did not fit. All readers receive
+	// messages from the log until the live tail has read the missing ones.
 	entryFull
 )
 
-// earlyState is the state of early deliveries to one reader.
+// earlyState is the early delivery state of one reader.
 type earlyState struct {
-	isEarly   bool            // the reader gets messages early
-	isNew     bool            // startEarly still offers it the messages that the other readers got before
-	after     uint64          // isEarly begins when the entries below this number are gone
-	delivered []earlyDelivery // messages that it has got early, and whose records it has not reached yet
+	isEarly   bool            // the reader receives messages early
+	isNew     bool            // startEarly is still offering it the messages that other readers already received
+	after     uint64          // early delivery starts once the entries below this number are gone
+	delivered []earlyDelivery // messages that it received early and whose records it has not reached yet
 }
 
-// earlyDelivery is a message that a reader has got early.
+// earlyDelivery is a message that a reader received early.
 type earlyDelivery struct {
 	sum   uint64
-	again bool // the reader has to get the message again, from the log
+	again bool // the message must be delivered again from the log
 }
 
-// newcomer is a member of the live tail that does not get messages early yet.
+// newcomer is a member of the live tail that does not receive messages early yet.
 type newcomer struct {
 	*partitionReader
-	after uint64 // earlyState.after when it was added
+	after uint64 // the value of earlyState.after when it was added
 }
 
 var sumSeed = maphash.MakeSeed()
 
-// sumOf returns a checksum of a record, by which it is found again. Records with the same sum are
-// equal for subscribers.
+// sumOf returns a checksum that is used to match a record to its early message. Subscribers treat records
+// with the same checksum as identical.
 func sumOf(value []byte, topic string, timestamp int64) uint64 {
 	return maphash.Bytes(sumSeed, value) + 3*maphash.String(sumSeed, topic) + 5*uint64(timestamp)
 }
 
-// PublishEarly offers a QoS 0 message to the subscribers that keep up, before its record is
-// appended to the partition. All others get it from the log.
+// PublishEarly offers a QoS 0 message to the subscribers that are caught up, before its record is appended to
+// the partition. All other subscribers receive it from the log.
 //
-// isHeld means that the message could overtake an earlier one of its publisher at QoS 1 or 2. Then all
-// subscribers get it from the log, and later messages wait for that.
+// isHeld must be set if the message could overtake an earlier QoS 1 or 2 message from the same publisher. In
+// that case all subscribers receive it from the log, and later messages wait until they have.
 func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Record, isHeld bool) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -114,7 +115,7 @@ func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Re
 	}
 	var room [8]*subscription
 	if len(f.tree.match(room[:0], topic)) > 0 && !record.IsCopy(r) {
-		// The message has no partition: positions do not depend on it.
+		// The message is given no partition, because early delivery does not affect positions.
 		p.early.add(record.FromRecord(metadata.PartitionID{}, r, topic), sumOf(r.Value, topic, r.Timestamp), isHeld)
 	}
 }
@@ -136,8 +137,8 @@ func (e *earlyMessages) add(m *record.Message, sum uint64, isHeld bool) {
 	}
 }
 
-// addGap adds an entry for missing messages, unless the last entry is one. It returns the number of
-// the next entry.
+// addGap adds a placeholder for missing messages, unless the last entry already is one. It returns the number
+// of the next entry.
 func (e *earlyMessages) addGap(k entryKind) uint64 {
 	if n := len(e.entries); n == 0 || e.entries[n-1].kind < entryGap || e.first+uint64(n) <= e.next {
 		e.entries = append(e.entries, entry{kind: entryGap})
@@ -151,15 +152,15 @@ func (e *earlyMessages) addGap(k entryKind) uint64 {
 	return e.first + uint64(len(e.entries))
 }
 
-// numberAfterAll returns a number that is higher than those of all messages published before this
-// call. It is for earlyState.after.
+// numberAfterAll returns a value for earlyState.after: a number higher than that of every message published
+// before the call.
 func (e *earlyMessages) numberAfterAll() uint64 {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.addGap(entryGap)
 }
 
-// end returns the number of the entry to offer next.
+// end returns the number of the next entry to offer.
 func (e *earlyMessages) end() uint64 {
 	_, next, _ := e.bounds()
 	return next
@@ -171,8 +172,8 @@ func (e *earlyMessages) bounds() (first, next uint64, inOrder bool) {
 	return e.first, e.next, e.inOrder
 }
 
-// nextNew returns the oldest message that was not offered yet, and its number. It returns nil if
-// all were offered.
+// nextNew returns the oldest message that has not been offered yet, and its number. It returns nil if there
+// is none.
 func (e *earlyMessages) nextNew() (*record.Message, uint64) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -189,7 +190,7 @@ func (e *earlyMessages) nextNew() (*record.Message, uint64) {
 	return nil, 0
 }
 
-// offered returns message n if it was offered, and its record was not read yet.
+// offered returns message n if it has been offered and its record has not been read yet.
 func (e *earlyMessages) offered(n uint64) *record.Message {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -206,7 +207,7 @@ func (e *earlyMessages) noteRecord(sum uint64) (wasOffered bool) {
 	defer e.mu.Unlock()
 	i := slices.IndexFunc(e.entries, func(x entry) bool { return x.message != nil && x.sum == sum })
 	if i < 0 {
-		e.inOrder = false // there may be entries that were published before this record
+		e.inOrder = false // some entries may have been published before this record
 		if sum == e.probe.sum {
 			e.dropBefore(e.probe.at)
 		}
@@ -220,8 +221,8 @@ func (e *earlyMessages) noteRecord(sum uint64) (wasOffered bool) {
 	return wasOffered
 }
 
-// noteUnstored is like noteRecord for a message that will have no record. It says nothing about older entries, since it may have
-// overtaken the records of other clients.
+// noteUnstored is like noteRecord, for a message that will never have a record. It draws no conclusions about
+// older entries, since the message may have overtaken the records of other clients.
 func (e *earlyMessages) noteUnstored(sum uint64) (wasOffered bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -235,11 +236,11 @@ func (e *earlyMessages) noteUnstored(sum uint64) (wasOffered bool) {
 	return wasOffered
 }
 
-// dropBefore removes the oldest entries that are not needed any more, and returns their number. at
-// is when the message of the current record was published.
+// dropBefore removes the oldest entries that are no longer needed, and returns how many it removed. at is the
+// time at which the current record's message was published.
 func (e *earlyMessages) dropBefore(at time.Time) (n int) {
-	// A message that was published more than settleTime before at, and whose record was not read, was
-	// never stored.
+	// If a message was published more than settleTime earlier and its record has not been read, it was never
+	// stored.
 	for n < len(e.entries) && (e.entries[n].kind == entryRead || at.Sub(e.entries[n].at) > settleTime) {
 		e.free(&e.entries[n])
 		n++
@@ -271,7 +272,7 @@ func (e *earlyMessages) clear() {
 	e.next, e.entries = e.first, nil
 }
 
-// deliveredTo returns the messages below a number that were offered to a reader.
+// deliveredTo returns the messages numbered less than below that were offered to r.
 func (e *earlyMessages) deliveredTo(r *Reader, below uint64) (all []earlyDelivery) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -283,7 +284,7 @@ func (e *earlyMessages) deliveredTo(r *Reader, below uint64) (all []earlyDeliver
 	return all
 }
 
-// wants reports whether a subscription matches a topic. Fanout.mu is held.
+// wants reports whether any of the reader's subscriptions matches topic. Fanout.mu must be held.
 func (r *Reader) wants(topic string) bool {
 	if len(r.subscriptions) > 16 {
 		return slices.ContainsFunc(r.f.tree.match(nil, topic), func(s *subscription) bool { return s.reader == r })
@@ -291,14 +292,14 @@ func (r *Reader) wants(topic string) bool {
 	return slices.ContainsFunc(r.subscriptions, func(s *subscription) bool { return packet.Match(s.Filter, topic) })
 }
 
-// addMember makes a reader a member of the live tail. Fanout.mu is held.
+// addMember adds a reader to the live tail. Fanout.mu must be held.
 func (t *tail) addMember(pr *partitionReader) {
 	pr.tail.Store(t)
 	t.addNewcomer(pr)
 }
 
-// addNewcomer lets a member get messages early as soon as the live tail has read all messages that
-// were published before. Fanout.mu is held, or held for reading by the tail's goroutine.
+// addNewcomer enables early delivery to a member once the live tail has read all previously published
+// messages. Fanout.mu must be held; the tail's own goroutine needs only the read lock.
 func (t *tail) addNewcomer(pr *partitionReader) {
 	if len(t.newcomers) > 2*t.p.readers {
 		t.newcomers = slices.DeleteFunc(t.newcomers, func(n newcomer) bool { return !t.isNewcomer(n) })
@@ -311,8 +312,8 @@ func (t *tail) isNewcomer(n newcomer) bool {
 	return n.tail.Load() == t && !n.isEarly && n.partitionReader.after == n.after
 }
 
-// endEarly lets a reader get messages only from the log. below is the number of the first message
-// that was not offered to it.
+// endEarly stops early delivery, so that the reader receives messages only from the log. below is the number
+// of the first message that was not offered to it.
 func (pr *partitionReader) endEarly(below uint64) {
 	if pr.isEarly {
 		pr.isEarly, pr.isNew = false, false
@@ -320,8 +321,8 @@ func (pr *partitionReader) endEarly(below uint64) {
 	}
 }
 
-// skips is called when the reader reaches a record. It reports whether the reader has already got
-// the message early.
+// skips is called when the reader reaches a record. It reports whether the reader already received the
+// message early.
 func (pr *partitionReader) skips(sum uint64) bool {
 	i := pr.findDelivered(sum)
 	if i < 0 {
@@ -336,7 +337,7 @@ func (pr *partitionReader) findDelivered(sum uint64) int {
 	return slices.IndexFunc(pr.delivered, func(h earlyDelivery) bool { return h.sum == sum })
 }
 
-// offerEarly offers the early messages since the last call.
+// offerEarly offers the early messages that were added since the last call.
 func (t *tail) offerEarly() {
 	if !t.p.early.isNew.Swap(false) {
 		return
@@ -356,7 +357,7 @@ func (t *tail) offerNext() bool {
 	return m != nil
 }
 
-// offer offers early message n to some members.
+// offer offers early message n to the members for which to returns true.
 func (t *tail) offer(m *record.Message, n uint64, to func(*partitionReader) bool) {
 	t.matched = t.f.tree.match(t.matched[:0], m.Topic)
 	for _, sub := range t.matched {
@@ -367,7 +368,7 @@ func (t *tail) offer(m *record.Message, n uint64, to func(*partitionReader) bool
 	for _, o := range t.offers {
 		if o.reader.s.Deliver(m, o.delivery) {
 			t.noteFlush(o.reader.s)
-		} else { // the reader gets the message from the log
+		} else { // the reader will receive the message from the log
 			o.endEarly(n)
 			t.addNewcomer(o.partitionReader)
 		}
@@ -375,7 +376,7 @@ func (t *tail) offer(m *record.Message, n uint64, to func(*partitionReader) bool
 	t.clearOffers()
 }
 
-// dropDelivered removes the offers of a QoS 0 record to readers that have got the message early.
+// dropDelivered cancels the offers of a QoS 0 record to readers that already received the message early.
 func (t *tail) dropDelivered(sum uint64, wasOffered bool) {
 	for i := range t.offers {
 		if o := &t.offers[i]; wasOffered && o.isEarly || o.skips(sum) {
@@ -384,8 +385,8 @@ func (t *tail) dropDelivered(sum uint64, wasOffered bool) {
 	}
 }
 
-// startEarly begins the early deliveries to newcomers that have waited long enough. First they get
-// the messages that were offered to the other readers.
+// startEarly starts early delivery to the newcomers that have waited long enough. They first receive the
+// messages that were already offered to the other readers.
 func (t *tail) startEarly() {
 	first, next, inOrder := t.p.early.bounds()
 	if !inOrder {

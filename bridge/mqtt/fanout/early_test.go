@@ -24,8 +24,8 @@ func TestEarlyIsBounded(t *testing.T) {
 	}
 }
 
-// A partition stores no messages for a while. The early messages take limited memory. After the
-// outage the memory is free again, and subscribers get messages early again.
+// While a partition cannot store messages, early messages use a bounded amount of memory. After the outage
+// the memory is released and early delivery resumes.
 func TestEarlyAfterOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(1)
@@ -44,7 +44,7 @@ func TestEarlyAfterOutage(t *testing.T) {
 			}
 			synctest.Wait()
 			if used := f.c.Memory.(*budget).used - before; used > 4<<20 {
-				t.Errorf("messages of %d bytes: %d bytes are used in the outage, want at most 4 MiB", size, used)
+				t.Errorf("messages of %d bytes: %d bytes in use during the outage, want at most 4 MiB", size, used)
 			}
 			for n := range 600 {
 				site.logs[0].commit(publish(fmt.Append(nil, "stored ", n)))
@@ -52,7 +52,7 @@ func TestEarlyAfterOutage(t *testing.T) {
 			}
 			synctest.Wait()
 			if used := f.c.Memory.(*budget).used - before; used > 10_000 {
-				t.Errorf("messages of %d bytes: %d bytes are used after the outage, want at most 10,000", size, used)
+				t.Errorf("messages of %d bytes: %d bytes in use after the outage, want at most 10,000", size, used)
 			}
 			publish([]byte("early"))
 			synctest.Wait()
@@ -66,8 +66,8 @@ func TestEarlyAfterOutage(t *testing.T) {
 	})
 }
 
-// A message is delivered early, but never stored. There is no room for the next one, so all
-// subscribers get it from the log. A new subscriber does not get the older message after it.
+// A message is delivered early but never stored. The next one does not fit, so all subscribers receive it
+// from the log. A new subscriber must not receive the older message after it.
 func TestEarlyInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(1)

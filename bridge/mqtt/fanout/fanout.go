@@ -19,71 +19,74 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Log is one partition's committed records. StartOffset and HighWatermark do not block.
+// Log provides the committed records of one partition. StartOffset and HighWatermark must not block.
 type Log interface {
 	// StartOffset is the offset of the oldest record.
 	StartOffset() int64
 	// HighWatermark is the offset after the last committed record.
 	HighWatermark() int64
-	// Read appends whole record batches to buf, the first of which contains offset, up to sizeMax
-	// bytes but at least one. After a *segstore.CorruptError, the lost records are skipped. After
-	// any other error, the same records are read again.
+	// Read appends complete record batches to buf, starting with the batch that contains offset. It appends
+	// up to sizeMax bytes, but always at least one batch. If it returns a [*segstore.CorruptError], the
+	// caller skips the lost records. After any other error, the caller retries the same records.
 	Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
-	// Watch returns a channel that gets a value when the high watermark moves.
+	// Watch returns a channel that is signaled when the high watermark moves.
 	Watch() (moved <-chan struct{}, cancel func())
 }
 
-// Refresher is a Log whose high watermark may lag behind that of its leader at another gateway.
+// Refresher is a Log whose high watermark may lag behind that of its leader on another gateway.
 type Refresher interface {
-	// Refresh moves HighWatermark beyond the records that were acknowledged before the call. It does not block. It
-	// returns a channel that is closed when that is done or has failed, or nil if nothing has to be done.
+	// Refresh advances HighWatermark past all records that were acknowledged before the call. It does not
+	// block. It returns a channel that is closed when the refresh has completed or failed, or nil if none is
+	// needed.
 	Refresh() <-chan struct{}
 }
 
-// Retained is the index of retained messages: the last one of each topic.
+// Retained is the index of retained messages, which holds the latest one for each topic.
 type Retained interface {
-	// From returns an offset. All retained messages of partition p below it are in the index. Those
-	// from it on have to be passed to Observe.
+	// From returns the offset below which all retained messages of partition p are in the index. Messages at
+	// or above it must be passed to Observe.
 	From(p metadata.PartitionID) int64
-	// Observe adds a message with the retain flag. The messages of one partition come in order.
+	// Observe adds a message that has the retain flag. Messages are passed in order per partition.
 	Observe(m *record.Message)
-	// Match returns the topics with a retained message that match a filter.
+	// Match returns the topics that match filter and have a retained message.
 	Match(filter string) []string
 	// Get returns the retained message of a topic, or nil if it was deleted since Match.
 	Get(topic string) *record.Message
 }
 
-// Subscriber is the session that gets a Reader's messages.
+// Subscriber is the session that receives a Reader's messages.
 type Subscriber interface {
-	// Deliver offers a message. It returns false if the subscriber has no room. As soon as it has
-	// room, the subscriber has to call Reader.Resume. Then it gets the same message again.
+	// Deliver offers a message. It returns false if the subscriber cannot accept it now. The subscriber must
+	// then call Reader.Resume once it has capacity, after which the same message is offered again.
 	Deliver(m *record.Message, delivery Delivery) (taken bool)
-	// Flush is called after some calls of Deliver, so that the messages are sent in one write.
+	// Flush is called after a run of Deliver calls, so that the messages can be sent in one write.
 	Flush()
 }
 
-// Client is a Subscriber that shares limits with others: see package share. Other subscribers use Config.Memory, and never
-// give way.
+// Client is a Subscriber that is subject to quotas; see package quota. Other subscribers use Config.Memory
+// and are never evicted.
 type Client interface {
 	Subscriber
 	Holder() quota.Holder
-	// SessionKey identifies the session. Clients of different users may have the same client id.
+	// SessionKey identifies the session. The client ID is not enough, since different users may use the same
+	// one.
 	SessionKey() string
 	// Memory returns the budget for the client's subscriptions.
 	Memory() packet.Budget
-	// GiveWay ends the connection, since its holder has the most of a thing. It does not block.
+	// GiveWay disconnects the client because its principal is the largest consumer of the named resource. It
+	// must not block.
 	GiveWay(thing string)
 }
 
-// Delivery has the options of a message for one subscriber. Overlapping subscriptions give one
-// delivery.
+// Delivery holds the options with which a message is delivered to one subscriber. Overlapping subscriptions
+// result in a single delivery.
 type Delivery struct {
-	QoS      byte     // not above that of the message
+	QoS      byte     // at most the QoS of the message
 	Retain   bool     // the retain flag
-	Retained bool     // a retained message for a new subscription
-	IsExact  bool     // the filter of a subscription is the topic itself, without wildcards
-	IDs      []uint32 // identifiers of the subscriptions that match
-	Share    *Share   // nil if the subscription is not shared; otherwise its Done or Return has to be called
+	Retained bool     // this is a retained message sent to a new subscription
+	IsExact  bool     // a matching filter is the topic itself, without wildcards
+	IDs      []uint32 // identifiers of the matching subscriptions
+	Share    *Share   // set for a shared subscription, in which case its Done or Return must be called
 }
 
 // add adds a matching subscription to the delivery.
@@ -96,28 +99,29 @@ func (d *Delivery) add(sub *subscription, m *record.Message) {
 	}
 }
 
-// Config of a Fanout.
+// Config configures a Fanout.
 type Config struct {
 	Logs     func(metadata.PartitionID) (Log, error)
-	Retained Retained             // nil without retained messages
-	Site     Site                 // nil if shared subscriptions are only for this gateway, and end with the process
-	Memory   packet.Budget        // for messages on their way to subscribers
-	Lists    packet.Budget        // for the retained topics that subscribers still have to get; nil for Memory
-	Missed   *metrics.Counter     // counts records that were deleted or lost before subscribers got them
-	Report   func(quota.Shortage) // of the limit of shared subscriptions; may be nil
+	Retained Retained             // nil disables retained messages
+	Site     Site                 // if nil, shared subscriptions are local to this gateway and do not survive a restart
+	Memory   packet.Budget        // for messages in flight to subscribers
+	Lists    packet.Budget        // for the lists of retained topics still to be delivered; defaults to Memory
+	Missed   *metrics.Counter     // counts records that were deleted or lost before subscribers received them
+	Report   func(quota.Shortage) // called when the limit on shared subscriptions is reached; may be nil
 	Logger   *slog.Logger
 
-	// QueueQoS0 makes a session that was away get the QoS 0 deliveries that it has missed, which MQTT leaves
-	// optional (section 4.1). Without it, a device can't act on an outdated command that was sent at QoS 0.
+	// QueueQoS0 makes a session that was offline receive the QoS 0 deliveries that it missed, which MQTT
+	// leaves optional (section 4.1). Leaving it off prevents a device from acting on a stale command that was
+	// sent at QoS 0.
 	QueueQoS0 bool
 
-	// Seconds is the clock of the site, which all gateways share. nil for the clock of the system.
+	// Seconds returns the time on the site clock, which all gateways share. It defaults to the system clock.
 	Seconds func() int64
 }
 
 // MissedCounter returns the counter for Config.Missed.
 func MissedCounter(set *metrics.Set) *metrics.Counter {
-	return metric.Counter(set, "cistern_mqtt_delivery_missed_total", "Messages that a slow or absent subscriber did not get: they were deleted or lost first, or the disk was full.")
+	return metric.Counter(set, "cistern_mqtt_delivery_missed_total", "Messages that a slow or offline subscriber missed because they were deleted or lost first, or because the disk was full.")
 }
 
 // Fanout delivers the committed records of all partitions to subscribers.
@@ -126,7 +130,7 @@ type Fanout struct {
 	limits     tailLimits
 	searches   searches
 	superseded supersededSet
-	finds      chan struct{} // semaphore for Find
+	finds      chan struct{} // semaphore that limits concurrent calls of Find
 	limiter    *retry.LogLimiter
 
 	mu         sync.RWMutex
@@ -134,17 +138,17 @@ type Fanout struct {
 	partitions map[metadata.PartitionID]*partition
 	seeker     seeker
 	shares     map[string]*Share // by filter
-	shareLimit quota.Limit       // of shared subscriptions
-	catchUps   int               // catch-up tails that run now
-	queue      []*partition      // partitions with readers that wait for a catch-up tail
+	shareLimit quota.Limit       // limits shared subscriptions
+	catchUps   int               // number of running catch-up tails
+	queue      []*partition      // partitions whose readers are waiting for a catch-up tail
 	running    sync.WaitGroup
 
-	resumeMu sync.Mutex           // taken with a subscriber's lock held; nothing else is locked under it
+	resumeMu sync.Mutex           // acquired with a subscriber's lock held; no other lock may be acquired under it
 	resumed  map[*Reader]struct{} // readers whose subscribers have called Resume
-	resuming bool                 // the goroutine resume runs
-	sharing  bool                 // the goroutine runShares runs
+	resuming bool                 // the resume goroutine is running
+	sharing  bool                 // the runShares goroutine is running
 
-	sharesDue chan struct{}   // has a value when runShares has to update the shared subscriptions
+	sharesDue chan struct{}   // signaled when runShares needs to update the shared subscriptions
 	stop      <-chan struct{} // see Start
 	isStarted bool            // endFormerService has succeeded; used only by runShares
 }
@@ -157,10 +161,10 @@ func New(c Config) *Fanout {
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: retry.NewLogLimiter(c.Logger), resumed: map[*Reader]struct{}{},
 		shares: map[string]*Share{}, finds: make(chan struct{}, findsMax), sharesDue: make(chan struct{}, 1),
-		shareLimit: quota.Limit{Thing: "shared subscriptions (about 1,000 at a gateway)", Max: sharesBytesMax, Report: c.Report}}
+		shareLimit: quota.Limit{Thing: "shared subscriptions (about 1,000 per gateway)", Max: sharesBytesMax, Report: c.Report}}
 }
 
-// Wait waits until all goroutines have ended. They end soon after the last Reader has left.
+// Wait blocks until all goroutines have exited, which they do shortly after the last Reader leaves.
 func (f *Fanout) Wait() { f.running.Wait() }
 
 // Partitions returns the number of partitions that are being read.
@@ -170,22 +174,22 @@ func (f *Fanout) Partitions() int {
 	return len(f.partitions)
 }
 
-// Subscriptions returns the number of subscriptions of clients that are connected.
+// Subscriptions returns the number of subscriptions held by connected clients.
 func (f *Fanout) Subscriptions() int {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return f.tree.size
 }
 
-// Wants reports whether a subscription matches topic.
+// Wants reports whether any subscription matches topic.
 func (f *Fanout) Wants(topic string) bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return len(f.tree.match(nil, topic)) > 0
 }
 
-// Publish offers a message that is in no log, such as those of $SYS, to the connected subscribers.
-// It never blocks. A subscriber without room misses the message.
+// Publish offers a message that is not stored in any log, such as a $SYS message, to the connected
+// subscribers. It never blocks. A subscriber that cannot accept the message misses it.
 func (f *Fanout) Publish(m *record.Message) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -202,11 +206,11 @@ func (f *Fanout) Publish(m *record.Message) {
 	}
 }
 
-// findsMax limits the calls of Fanout.Find that read at a time, since each has a batch in memory.
+// findsMax limits concurrent reads by Fanout.Find, since each holds a batch in memory.
 const findsMax = 4
 
-// Find returns the message of one record, or nil if the record is deleted or lost for good. After
-// an error, a later call may succeed.
+// Find returns the message at the given offset, or nil if the record has been deleted or permanently lost.
+// Errors come from opening or reading the log, and a later call may succeed.
 func (f *Fanout) Find(p metadata.PartitionID, offset int64) (*record.Message, error) {
 	log, err := f.c.Logs(p)
 	if err != nil || offset < log.StartOffset() {
@@ -217,7 +221,7 @@ func (f *Fanout) Find(p metadata.PartitionID, offset int64) (*record.Message, er
 	return Find(log, p, offset)
 }
 
-// Find is like Fanout.Find, with the log of the partition.
+// Find is like [Fanout.Find], but reads from the given log.
 func Find(log Log, p metadata.PartitionID, offset int64) (*record.Message, error) {
 	raw, err := log.Read(offset, nil, 1)
 	if lost := (*segstore.CorruptError)(nil); errors.As(err, &lost) || offset < log.StartOffset() {

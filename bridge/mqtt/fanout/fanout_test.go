@@ -8,7 +8,7 @@ import (
 	"cistern/bridge/record"
 )
 
-// A message of $SYS is delivered to the matching subscriptions while their clients are connected.
+// A $SYS message is delivered to the matching subscriptions of connected clients.
 func TestPublish(t *testing.T) {
 	f := New(Config{Memory: &budget{}})
 	for filter, want := range map[string][]string{

@@ -6,8 +6,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Positions returns the positions of the live tails, by partition. The readers that keep up have
-// all records below them.
+// Positions returns the position of each partition's live tail. Readers that are caught up have received all
+// records below it.
 func (f *Fanout) Positions() map[metadata.PartitionID]int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -18,8 +18,8 @@ func (f *Fanout) Positions() map[metadata.PartitionID]int64 {
 	return all
 }
 
-// IsLive reports whether the reader keeps up with the live tails of all partitions that it may
-// match.
+// IsLive reports whether the reader is caught up with the live tail of every partition that its subscriptions
+// may match.
 func (r *Reader) IsLive() bool {
 	r.f.mu.RLock()
 	defer r.f.mu.RUnlock()

@@ -12,7 +12,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// testLog is a Log in memory. Records can be deleted or lost, and the whole log can be down.
+// testLog is an in-memory Log. Records can be deleted or lost, and the whole log can be taken down.
 type testLog struct {
 	mu       sync.Mutex
 	start    int64
@@ -107,7 +107,7 @@ func (l *testLog) Watch() (<-chan struct{}, func()) {
 	return w, func() { l.change(func() { delete(l.watchers, w) }) }
 }
 
-// testIndex is a Retained with the messages that it gets by Observe.
+// testIndex is a Retained that holds the messages passed to Observe.
 type testIndex struct {
 	mu    sync.Mutex
 	last  map[string]*record.Message     // by topic
@@ -148,7 +148,7 @@ func (i *testIndex) Get(topic string) *record.Message {
 	return i.last[topic]
 }
 
-// budget counts the memory that is reserved.
+// budget tracks how much memory is reserved.
 type budget struct {
 	mu     sync.Mutex
 	used   int

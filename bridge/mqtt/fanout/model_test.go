@@ -21,8 +21,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// The model runs random steps of publishers, logs and subscribers. Each subscriber has to get all
-// records for its subscriptions, once and in order.
+// The model performs random operations on publishers, logs and subscribers. Each subscriber must receive
+// every record that matches its subscriptions exactly once, in order per partition.
 const (
 	modelPartitions  = 2
 	modelSubscribers = 4
@@ -34,14 +34,14 @@ var (
 	modelFilters = []string{"a/x", "a/+", "a/#", "+/x", "#", "b/y", "c"}
 )
 
-// published is a message of the model. Its number is its payload.
+// published is a message in the model. Its payload is its number.
 type published struct {
 	number, partition int
 	offset            int64 // -1 before it is committed
 	topic             string
 	qos               byte
 	retain            bool
-	isForeign         bool // published at another gateway
+	isForeign         bool // published on another gateway
 	isGone            bool // deleted, lost, or never stored
 }
 
@@ -56,29 +56,29 @@ type model struct {
 	memory   *budget
 }
 
-// modelSession is a client with a queue of random size. It may be away.
+// modelSession is a client with a queue of random size. It may be offline.
 type modelSession struct {
 	m      *model
-	reader *Reader // nil while the client is away
+	reader *Reader // nil while the client is offline
 
-	saved map[metadata.PartitionID]int64 // positions when the client has left
-	subs  []packet.Subscription          // its subscriptions then
-	back  [modelPartitions]int64         // high watermarks when the client connected last
+	saved map[metadata.PartitionID]int64 // positions when the client disconnected
+	subs  []packet.Subscription          // its subscriptions at that time
+	back  [modelPartitions]int64         // high watermarks when the client last connected
 
 	mu           sync.Mutex
 	wanted       map[string]*modelFilter
-	room         int                    // messages that it can take
-	hasRefused   bool                   // it has refused a message
-	got          map[int]int            // deliveries by number, without retained ones
-	gotSinceBack map[int]int            // the same since the client is back
-	subscribed   int                    // subscriptions since the client is back
+	room         int                    // number of messages that it can accept
+	hasRefused   bool                   // it has rejected a message
+	got          map[int]int            // delivery count by message number, excluding retained deliveries
+	gotSinceBack map[int]int            // the same, since the client reconnected
+	subscribed   int                    // subscriptions made since the client reconnected
 	last         map[string]int         // number of the last message + 1, by topic, QoS and origin
 	flagged      []*published           // deliveries with the retain flag
-	offsets      [modelPartitions]int64 // of the last deliveries with QoS 1
+	offsets      [modelPartitions]int64 // offsets of the last QoS 1 deliveries
 }
 
-// modelFilter is a subscription. It begins between the offsets earliest and latest of each
-// partition.
+// modelFilter is a subscription. In each partition, it starts somewhere between the offsets earliest and
+// latest.
 type modelFilter struct {
 	options          packet.Options
 	earliest, latest [modelPartitions]int64
@@ -116,14 +116,14 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 		s.flagged = append(s.flagged, p)
 		return true
 	}
-	if p.qos == 0 && p.retain && s.gotSinceBack[n] > 0 && s.gotSinceBack[n] <= s.subscribed { // a new subscription may get it again
+	if p.qos == 0 && p.retain && s.gotSinceBack[n] > 0 && s.gotSinceBack[n] <= s.subscribed { // a new subscription may receive it again
 		s.gotSinceBack[n]++
 		return true
 	}
 	s.got[n]++
 	s.gotSinceBack[n]++
 	if s.gotSinceBack[n] > 1 || p.qos > 0 && s.got[n] > 1 {
-		s.m.t.Errorf("%+v was delivered %d times, %d since the client is back", *p, s.got[n], s.gotSinceBack[n])
+		s.m.t.Errorf("%+v was delivered %d times, %d since the client reconnected", *p, s.got[n], s.gotSinceBack[n])
 	}
 	if p.retain {
 		s.flagged = append(s.flagged, p)
@@ -259,8 +259,8 @@ func (s *modelSession) subscribe() {
 	}
 }
 
-// forgetMissed changes a subscription with QoS 0, which does not get the messages from the time
-// when the client was away.
+// forgetMissed adjusts a QoS 0 subscription, which does not receive the messages published while the client
+// was offline.
 func (s *modelSession) forgetMissed(f *modelFilter) {
 	for i, end := range s.back {
 		if f.options.QoS() == 0 && !s.m.f.c.QueueQoS0 {
@@ -278,13 +278,13 @@ func (s *modelSession) unsubscribe() {
 		}
 		s.mu.Lock()
 		delete(s.wanted, filter)
-		for n := range s.gotSinceBack { // another subscription may get it again after the commit
+		for n := range s.gotSinceBack { // another subscription may receive it again after the commit
 			if p := s.m.all[n]; p.qos == 0 && p.offset < 0 {
 				delete(s.gotSinceBack, n)
 				clear(s.last)
 			}
 		}
-		s.flagged = slices.DeleteFunc(s.flagged, func(p *published) bool { // it may get an older retained message first
+		s.flagged = slices.DeleteFunc(s.flagged, func(p *published) bool { // it may receive an older retained message first
 			return p.qos == 0 && p.offset < 0 && !s.isDue(p, nil)
 		})
 		s.mu.Unlock()
@@ -292,7 +292,7 @@ func (s *modelSession) unsubscribe() {
 	}
 }
 
-// makeRoom lets the client take n messages.
+// makeRoom lets the client accept n messages.
 func (s *modelSession) makeRoom(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -310,7 +310,7 @@ func (s *modelSession) leave() {
 	s.subs, s.saved = s.reader.Subscriptions(), s.reader.Positions()
 	s.reader.Leave()
 	s.reader = nil
-	for _, f := range s.wanted { // all subscriptions continue from the same positions
+	for _, f := range s.wanted { // all subscriptions resume from the same positions
 		for i := range f.earliest {
 			if next, ok := s.saved[partitionOf(i)]; ok {
 				f.earliest[i] = min(f.earliest[i], next)
@@ -366,7 +366,7 @@ func (m *model) step() {
 	}
 }
 
-// finish waits until all messages are delivered, and compares.
+// finish waits until all messages have been delivered, and checks the result.
 func (m *model) finish() {
 	for i, l := range m.logs {
 		l.change(func() { l.isDown = false })
@@ -382,11 +382,11 @@ func (m *model) finish() {
 	synctest.Wait()
 	for i, s := range m.sessions {
 		for _, p := range m.all {
-			if p.qos == 0 && p.offset < s.back[p.partition] && !m.f.c.QueueQoS0 { // not queued while the client was away
+			if p.qos == 0 && p.offset < s.back[p.partition] && !m.f.c.QueueQoS0 { // not queued while the client was offline
 				continue
 			}
 			if !p.isGone && s.got[p.number] == 0 && s.isDue(p, func(f *modelFilter) int64 { return f.latest[p.partition] }) {
-				m.t.Errorf("client %d with the filters %v did not get %+v", i, slices.Collect(maps.Keys(s.wanted)), *p)
+				m.t.Errorf("client %d with filters %v did not receive %+v", i, slices.Collect(maps.Keys(s.wanted)), *p)
 			}
 		}
 		s.leave()
@@ -426,8 +426,8 @@ func runModel(t *testing.T, seed uint64) {
 	})
 }
 
-// Each subscriber gets all records for its subscriptions, once and in order, in many random runs.
-// The environment variable CISTERN_SEED runs a single seed.
+// Across many random runs, each subscriber receives every record that matches its subscriptions exactly once,
+// in order per partition. Set the CISTERN_SEED environment variable to run a single seed.
 func TestModel(t *testing.T) {
 	if seed, err := strconv.ParseUint(os.Getenv("CISTERN_SEED"), 10, 64); err == nil {
 		runModel(t, seed)

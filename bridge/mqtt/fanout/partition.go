@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// partition is a partition that has readers. Its tails are the goroutines that read the log.
+// partition is the state of a partition that has readers. Its tails are the goroutines that read the log.
 type partition struct {
 	id       metadata.PartitionID
 	log      Log
@@ -18,24 +18,25 @@ type partition struct {
 	unstored unstoredQueue
 	done     chan struct{} // closed when the last reader has left
 
-	behind    []*partitionReader // readers that wait for a catch-up tail; the one that waits longest is the first
+	behind    []*partitionReader // readers waiting for a catch-up tail, longest-waiting first
 	isQueued  bool               // in Fanout.queue
-	gathering *time.Timer        // see gather; nil if no catch-up tail is delayed
-	gatherEnd time.Time          // the latest end of that delay
-	pause     *time.Timer        // until the next attempt to read the log; nil if it can be read
+	gathering *time.Timer        // see gather; nil unless a catch-up tail is being delayed
+	gatherEnd time.Time          // deadline for extending that delay
+	pause     *time.Timer        // backoff before the next attempt to read the log; nil if it is readable
 
 	waiters []offsetWaiter
 }
 
-// offsetWaiter is a subscription that waits until the live tail has reached an offset. Then the
-// retained messages below the offset are known.
+// offsetWaiter is a subscription that is waiting for the live tail to reach an offset, at which point all
+// retained messages below that offset are indexed.
 type offsetWaiter struct {
 	sub    *subscription
 	offset int64
-	done   chan struct{} // closed at that offset; if nil, deliverLate is called instead
+	done   chan struct{} // closed when the offset is reached; if nil, deliverLate is called instead
 }
 
-// open returns a partition. If it has no readers yet, it starts the live tail. mu is held.
+// open returns the state of a partition, and starts its live tail if it has no readers yet. f.mu must be
+// held.
 func (f *Fanout) open(id metadata.PartitionID, log Log) *partition {
 	if p := f.partitions[id]; p != nil {
 		return p
@@ -52,7 +53,7 @@ func (f *Fanout) open(id metadata.PartitionID, log Log) *partition {
 	return p
 }
 
-// close ends the tails of a partition without readers. mu is held.
+// close stops the tails of a partition that has no more readers. f.mu must be held.
 func (f *Fanout) close(p *partition) {
 	delete(f.partitions, p.id)
 	close(p.done)
@@ -68,8 +69,7 @@ func (p *partition) isClosed() bool {
 	return retry.IsReady(p.done)
 }
 
-// whenReached returns a channel that is closed when the live tail has reached an offset. mu is
-// held.
+// whenReached returns a channel that is closed when the live tail reaches offset. Fanout.mu must be held.
 func (p *partition) whenReached(sub *subscription, offset int64) <-chan struct{} {
 	done := make(chan struct{})
 	if p.live.next.Load() >= offset {
@@ -80,7 +80,7 @@ func (p *partition) whenReached(sub *subscription, offset int64) <-chan struct{}
 	return done
 }
 
-// endWaits ends the waits for offsets that the live tail has reached.
+// endWaits wakes the waiters whose offsets the live tail has reached.
 func (t *tail) endWaits() {
 	t.f.mu.RLock()
 	n := len(t.p.waiters)
@@ -103,7 +103,7 @@ func (t *tail) endWaits() {
 	})
 }
 
-// removeWaiter removes a subscription that waits for an offset. mu is held.
+// removeWaiter stops a subscription from waiting for an offset. Fanout.mu must be held.
 func (p *partition) removeWaiter(sub *subscription) {
 	p.waiters = slices.DeleteFunc(p.waiters, func(w offsetWaiter) bool { return w.sub == sub })
 }

@@ -2,21 +2,22 @@ package fanout
 
 import "cistern/gossip/metadata"
 
-// Progress is how far a reader has come in a partition.
+// Progress describes how far a reader has advanced in a partition.
 type Progress struct {
-	Next   int64 // the reader was offered all records below this offset that it needs
-	IsLive bool  // it keeps up with the partition's live tail
+	Next   int64 // every record below this offset that the reader needs has been offered to it
+	IsLive bool  // the reader is caught up with the partition's live tail
 
-	// The start offset and the high watermark of the partition; 0 while it can't be read.
+	// Start and End are the partition's start offset and high watermark, or 0 while it is unavailable.
 	Start, End int64
-	Log        Log // nil while the partition can't be read
+	Log        Log // nil while the partition is unavailable
 }
 
-// Progress returns the reader's progress in a partition. ok is false if no subscription reads the partition, or if its first
-// offset there is not known yet. With it, a Subscriber can order the messages of several partitions.
+// Progress returns the reader's progress in a partition, which a Subscriber can use to order messages across
+// partitions. ok is false if no subscription reads the partition, or if the first offset there is not known
+// yet.
 //
-// Progress needs the fan-out's lock, and doesn't take it. So call it only within Subscriber.Deliver, for a delivery that is
-// neither retained nor shared.
+// Progress requires the Fanout's lock but does not acquire it. It may therefore be called only from
+// Subscriber.Deliver, for a delivery that is neither retained nor shared.
 func (r *Reader) Progress(id metadata.PartitionID) (p Progress, ok bool) {
 	for _, pr := range r.partitions {
 		if pr.partition.id == id {
@@ -36,8 +37,9 @@ func (r *Reader) Progress(id metadata.PartitionID) (p Progress, ok bool) {
 	return p, false
 }
 
-// progress is like position, but Fanout.mu is only held for reading, so the reader's tail may be running. That tail writes next,
-// and removes the reader before it passes a record that the reader has refused.
+// progress is like position, but requires only the read lock on Fanout.mu, so the reader's tail may be
+// running concurrently. That tail writes next, and detaches the reader before it moves past a record that the
+// reader has rejected.
 func (pr *partitionReader) progress() Progress {
 	if t := pr.tail.Load(); t != nil {
 		if next := t.next.Load(); pr.tail.Load() == t {
@@ -47,10 +49,11 @@ func (pr *partitionReader) progress() Progress {
 	return Progress{Next: pr.next}
 }
 
-// IsAwaited reports whether a connected subscriber, for which counts returns true, has yet to be offered a record on a topic.
-// The members of a shared subscription count if this gateway serves it. counts must not call the Fanout.
+// IsAwaited reports whether the record at the given partition and offset has yet to be offered to a connected
+// subscriber of topic for which counts returns true. Members of a shared subscription are considered if this
+// gateway serves it. counts must not call back into the Fanout.
 func (f *Fanout) IsAwaited(topic string, at metadata.PartitionID, offset int64, counts func(s Subscriber, isExact bool) bool) bool {
-	f.mu.Lock() // not only for reading, since it reads the positions
+	f.mu.Lock() // reading the positions requires the write lock
 	defer f.mu.Unlock()
 	for _, sub := range f.tree.match(nil, topic) {
 		if s := sub.in(f.partitions[at]); s != nil && offset < max(s.position(), s.from) {

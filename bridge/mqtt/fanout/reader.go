@@ -11,42 +11,42 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Reader has the subscriptions of one session, and its position in each partition that they may
-// match. Its methods are for one goroutine, except Resume.
+// Reader holds the subscriptions of one session and its position in each partition that they may match.
+// Except for Resume, its methods are not safe for concurrent use.
 type Reader struct {
 	f          *Fanout
 	s          Subscriber
-	client     string        // for No Local
-	sessionKey string        // for the members of shared subscriptions
-	memory     packet.Budget // for the subscriptions
+	client     string        // client ID, for the No Local option
+	sessionKey string        // identifies the session as a member of shared subscriptions
+	memory     packet.Budget // budget for the subscriptions
 	holder     quota.Holder
 	shapes     shapes
 
-	refreshed map[metadata.PartitionID]bool // for the current request: see refresh
+	refreshed map[metadata.PartitionID]bool // partitions already refreshed for the current request; see refresh
 
 	isSearching atomic.Bool // see searches
 
 	// Guarded by Fanout.mu.
-	saved         map[metadata.PartitionID]int64 // positions of a session that was away; nil after Restored
+	saved         map[metadata.PartitionID]int64 // positions of a resumed session; nil after Restored
 	subscriptions []*subscription
 	partitions    []*partitionReader
-	retained      []retainedTopics // messages that are delivered before all others
+	retained      []retainedTopics // retained messages, which are delivered before anything else
 	hasLongList   bool             // see countTopics
-	holds         int              // calls of hold without release; nothing is delivered unless it is 0
-	until         int64            // end of the session after Leave, by Config.Seconds; 0 if it ends with Leave
+	holds         int              // number of unreleased calls to hold; nothing is delivered unless it is 0
+	until         int64            // when the session expires after Leave, by Config.Seconds; 0 if it ends with Leave
 }
 
 // subscription is a subscription of one session.
 type subscription struct {
 	packet.Subscription
 	reader *Reader
-	next   *subscription // with the same filter, in the tree
+	next   *subscription // next subscription with the same filter in the tree
 	scopes []scope
 	absent []absentPartition
-	share  *Share // nil if it is not shared; a shared one has no scopes
-	member string // its name in share: see Reader.memberName
+	share  *Share // nil unless the subscription is shared, in which case it has no scopes
+	member string // its member name in share; see Reader.memberName
 
-	wantsRetained bool // it gets the retained messages of absent partitions again when these are found
+	wantsRetained bool // redeliver the retained messages of unavailable partitions once they can be read
 }
 
 // topicFilter returns the filter without the prefix of a shared subscription.
@@ -57,7 +57,7 @@ func (s *subscription) topicFilter() string {
 	return s.Filter
 }
 
-// scope is a partition that a subscription reads. It matches only records from the offset from on.
+// scope is a partition that a subscription reads. Only records at or after the offset from match.
 type scope struct {
 	*partitionReader
 	from int64
@@ -67,32 +67,33 @@ type scope struct {
 type partitionReader struct {
 	reader    *Reader
 	partition *partition
-	users     int // subscriptions that read the partition; 0 after the reader has left it
+	users     int // number of subscriptions that read the partition; 0 after the reader has left it
 
-	// tail offers the records to the reader. It is nil while the reader has no room, is held, or
-	// waits for a catch-up tail. The tail itself sets it to nil with Fanout.mu held for reading.
+	// tail is the tail that offers records to the reader. It is nil while the reader is full, on hold, or
+	// waiting for a catch-up tail. The tail itself sets it to nil while holding only the read lock on
+	// Fanout.mu.
 	tail atomic.Pointer[tail]
 	next int64 // the next offset that the reader needs; the tail may be ahead, since it skips records that don't match
 
 	isWaiting   bool  // in partition.behind
-	isReturning bool  // the client was away, and has not caught up
-	backAt      int64 // QoS 0 deliveries begin at this offset, since the client was away before; otherwise 0
+	isReturning bool  // the client has reconnected and has not caught up yet
+	backAt      int64 // offset at which QoS 0 deliveries start if the client was offline; otherwise 0
 	offer       int32 // index in tail.offers
 	earlyState
 }
 
 // Estimated sizes in memory, in bytes.
 const (
-	levelBytes        = 128 // of one level of a filter in the tree
-	subscriptionBytes = 512 // of a subscription, and a partitionReader
+	levelBytes        = 128 // per level of a filter in the tree
+	subscriptionBytes = 512 // per subscription, including a partitionReader
 )
 
 func bytesOf(filter string) int {
 	return subscriptionBytes + len(filter) + (1+strings.Count(filter, "/"))*levelBytes
 }
 
-// Join adds a session. saved is nil for a new session. For a session that was away, saved has its
-// positions, and the caller has to call Restore for each of its subscriptions, and then Restored.
+// Join adds a session and returns its Reader. saved is nil for a new session. For a resumed session, saved
+// holds its positions, and the caller must call Restore for each of its subscriptions and then call Restored.
 func (f *Fanout) Join(s Subscriber, client string, saved map[metadata.PartitionID]int64) *Reader {
 	r := &Reader{f: f, s: s, client: client, sessionKey: client, saved: saved, memory: f.c.Memory}
 	if c, ok := s.(Client); ok {
@@ -104,8 +105,8 @@ func (f *Fanout) Join(s Subscriber, client string, saved map[metadata.PartitionI
 	return r
 }
 
-// Restore adds a subscription of a session that was away. It gets the records from the saved
-// positions on.
+// Restore adds a subscription of a resumed session. Delivery starts at the saved positions. It returns
+// [packet.ErrNoMemory] if the memory budget or the limit on shared subscriptions is exhausted.
 func (r *Reader) Restore(s packet.Subscription, partitions []metadata.PartitionID) error {
 	if FilterOfShared(s.Filter) != "" {
 		return r.joinShare(s, partitions)
@@ -120,13 +121,14 @@ func (r *Reader) Restore(s packet.Subscription, partitions []metadata.PartitionI
 	return nil
 }
 
-// Restored starts the deliveries to a session that was away, after all calls of Restore. Of the
-// messages that it has missed, it gets those with a delivery QoS above 0: see Config.QueueQoS0.
+// Restored starts delivery to a resumed session. It must be called after all calls to Restore. Of the
+// messages that the session missed, it receives those with a delivery QoS above 0; see Config.QueueQoS0.
 func (r *Reader) Restored() {
 	r.restoredAt(func(p *partition) int64 { return p.log.HighWatermark() })
 }
 
-// restoredAt is Restored. backAt returns the offset at which the session's absence ended.
+// restoredAt implements Restored. backAt returns the offset that a partition had reached when the session
+// reconnected.
 func (r *Reader) restoredAt(backAt func(*partition) int64) {
 	r.EndRequest()
 	r.f.mu.Lock()
@@ -146,7 +148,8 @@ func (r *Reader) restoredAt(backAt func(*partition) int64) {
 	r.release()
 }
 
-// skipMissedQoS0 excludes the QoS 0 deliveries from the time when the session was away. mu is held.
+// skipMissedQoS0 excludes the QoS 0 deliveries that the session missed while it was offline. Fanout.mu must
+// be held.
 func (r *Reader) skipMissedQoS0(backAt func(*partition) int64) {
 	for _, sub := range r.subscriptions {
 		for i := range sub.absent {
@@ -165,10 +168,13 @@ func (r *Reader) skipMissedQoS0(backAt func(*partition) int64) {
 	}
 }
 
-// Subscribe adds a subscription, or replaces the one with the same filter. Its records can only be
-// in the given partitions. The subscription gets the retained messages, unless its options exclude
-// them, and then the records that are committed from now on. Call EndRequest after the last filter
-// of a SUBSCRIBE.
+// Subscribe adds a subscription, or replaces the one with the same filter. partitions lists every partition
+// that may contain matching records. The subscription first receives the retained messages, unless its
+// options exclude them, and then every record committed from now on. Call EndRequest after the last filter of
+// a SUBSCRIBE packet.
+//
+// It returns [ErrShapes] if the client has too many different wildcard patterns, and [packet.ErrNoMemory] if
+// the memory budget or the limit on shared subscriptions is exhausted.
 func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.PartitionID) error {
 	if !r.shapes.hasRoom(s.Filter) {
 		return ErrShapes
@@ -199,8 +205,8 @@ func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.Partitio
 	return nil
 }
 
-// prepare returns a subscription that gets no messages before insert. The tails of its partitions
-// run when prepare returns.
+// prepare creates a subscription, which receives no messages until it is passed to insert. The tails of its
+// partitions are running when prepare returns.
 func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionID) (*subscription, error) {
 	partitions, logs := r.f.findLogs(r.withSaved(partitions))
 	r.refresh(partitions, logs)
@@ -224,9 +230,9 @@ func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionI
 	return sub, nil
 }
 
-// refresh waits until this gateway knows of all records that were acknowledged before the client's
-// request. Otherwise a new subscription could get an outdated retained message, followed by messages
-// from before it. That may take a round trip, so the filters of one request share it.
+// refresh waits until this gateway has seen all records that were acknowledged before the client's request.
+// Otherwise a new subscription could receive a stale retained message, followed by messages that predate the
+// subscription. A refresh may cost a round trip, so it is done once for all filters in a request.
 func (r *Reader) refresh(ids []metadata.PartitionID, logs []Log) {
 	var pending []<-chan struct{}
 	for i, id := range ids {
@@ -247,11 +253,11 @@ func (r *Reader) refresh(ids []metadata.PartitionID, logs []Log) {
 	}
 }
 
-// EndRequest ends the calls of Subscribe for one packet.
+// EndRequest marks the end of the Subscribe calls for one packet.
 func (r *Reader) EndRequest() { r.refreshed = nil }
 
-// partitionReader returns the reader's position in a partition. If it has none, it begins at next.
-// mu is held.
+// partitionReader returns the reader's position in a partition, creating one at offset next if there is none.
+// Fanout.mu must be held.
 func (r *Reader) partitionReader(id metadata.PartitionID, log Log, next int64) *partitionReader {
 	for _, pr := range r.partitions {
 		if pr.partition.id == id {
@@ -264,8 +270,8 @@ func (r *Reader) partitionReader(id metadata.PartitionID, log Log, next int64) *
 	return pr
 }
 
-// insert starts the deliveries to a subscription, and removes the one with the same filter. mu is
-// held.
+// insert starts delivery to a subscription, and removes any existing one with the same filter. Fanout.mu must
+// be held.
 func (r *Reader) insert(sub *subscription) {
 	old := r.find(sub.Filter)
 	for i := range sub.scopes {
@@ -280,8 +286,8 @@ func (r *Reader) insert(sub *subscription) {
 	}
 }
 
-// begin starts the deliveries to a subscription from one partition. If isNew, it gets the messages
-// from now on. old is the subscription that it replaces, or nil. mu is held.
+// begin starts delivery from one partition to a subscription. If isNew is set, it receives only messages from
+// now on. old is the subscription that it replaces, or nil. Fanout.mu must be held.
 func (r *Reader) begin(s *scope, old *subscription, isNew bool) {
 	s.detach()
 	oldScope := old.in(s.partition)
@@ -293,7 +299,7 @@ func (r *Reader) begin(s *scope, old *subscription, isNew bool) {
 	case s.from < s.next:
 		s.rewind()
 	}
-	if s.users == 1 { // no other subscription needs the records below
+	if s.users == 1 { // no other subscription needs the earlier records
 		s.next = max(s.next, s.from)
 	}
 	r.f.attach(s.partitionReader)
@@ -311,7 +317,7 @@ func (s *subscription) in(p *partition) *scope {
 	return nil
 }
 
-// find returns the oldest subscription with a filter, or nil. mu is held.
+// find returns the oldest subscription with the given filter, or nil. Fanout.mu must be held.
 func (r *Reader) find(filter string) *subscription {
 	for _, sub := range r.subscriptions {
 		if sub.Filter == filter {
@@ -332,8 +338,8 @@ func (r *Reader) Unsubscribe(filter string) bool {
 	return sub != nil
 }
 
-// remove ends a subscription. The reader leaves the partitions that only this one needed. mu is
-// held.
+// remove removes a subscription, and takes the reader out of the partitions that no other subscription needs.
+// Fanout.mu must be held.
 func (r *Reader) remove(sub *subscription) {
 	if sub.share != nil {
 		sub.share.leave(sub)
@@ -355,7 +361,7 @@ func (r *Reader) remove(sub *subscription) {
 	}
 }
 
-// leave removes the reader from a partition. mu is held.
+// leave removes the reader from a partition. Fanout.mu must be held.
 func (r *Reader) leave(pr *partitionReader) {
 	pr.isEarly = false
 	pr.detach()
@@ -397,7 +403,7 @@ func (r *Reader) Find(filter string) packet.Subscription {
 	return packet.Subscription{}
 }
 
-// Positions returns the offset in each partition from which the session needs records.
+// Positions returns the next offset that the session needs in each partition.
 func (r *Reader) Positions() map[metadata.PartitionID]int64 {
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
@@ -422,7 +428,7 @@ func (r *Reader) positions() map[metadata.PartitionID]int64 {
 	return all
 }
 
-// position returns the offset from which the reader needs records. mu is held.
+// position returns the next offset that the reader needs. Fanout.mu must be held.
 func (pr *partitionReader) position() int64 {
 	if t := pr.tail.Load(); t != nil {
 		return max(pr.next, t.next.Load())
@@ -430,8 +436,8 @@ func (pr *partitionReader) position() int64 {
 	return pr.next
 }
 
-// SetExpiry sets how many seconds the session continues after Leave. During this time its shared
-// subscriptions keep their positions.
+// SetExpiry sets the number of seconds for which the session outlives Leave. Its shared subscriptions keep
+// their positions during that time.
 func (r *Reader) SetExpiry(seconds uint32) {
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
@@ -444,19 +450,19 @@ func (r *Reader) SetExpiry(seconds uint32) {
 // Leave removes all subscriptions.
 func (r *Reader) Leave() { r.end() }
 
-// end removes all subscriptions, and returns the last positions.
+// end removes all subscriptions and returns the final positions.
 func (r *Reader) end() map[metadata.PartitionID]int64 {
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
 	last, all := r.positions(), r.subscriptions
-	r.subscriptions, r.retained = nil, nil // otherwise each call of remove would search them, and there may be thousands
+	r.subscriptions, r.retained = nil, nil // otherwise each call to remove would scan them, and there may be thousands
 	for _, sub := range all {
 		r.remove(sub)
 	}
 	return last
 }
 
-// hold stops all deliveries to the reader until release. mu is held.
+// hold suspends all delivery to the reader until release is called. Fanout.mu must be held.
 func (r *Reader) hold() {
 	r.holds++
 	for _, pr := range r.partitions {
@@ -464,7 +470,8 @@ func (r *Reader) hold() {
 	}
 }
 
-// release ends a hold. Deliveries continue, beginning with the retained messages. mu is held.
+// release undoes one call to hold. Delivery then resumes, starting with the retained messages. Fanout.mu must
+// be held.
 func (r *Reader) release() {
 	r.holds--
 	if r.holds == 0 {
@@ -472,7 +479,7 @@ func (r *Reader) release() {
 	}
 }
 
-// detach removes the reader from its tail, or from the queue for a catch-up tail. mu is held.
+// detach removes the reader from its tail or from the catch-up queue. Fanout.mu must be held.
 func (pr *partitionReader) detach() {
 	if pr.isWaiting {
 		pr.isWaiting = false

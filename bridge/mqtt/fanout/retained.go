@@ -13,28 +13,27 @@ import (
 )
 
 const (
-	// indexWait is how long a new subscription waits until the retained messages of its partitions
-	// are known. Those that are not known by then are delivered later.
+	// indexWait is how long a new subscription waits for the retained messages of its partitions to be
+	// indexed. Any that are not indexed by then are delivered later.
 	indexWait = 5 * time.Second
-	// topicsMax is the number of topics that are looked up at a time for a subscription.
+	// topicsMax is the maximum number of topics looked up at a time for a subscription.
 	topicsMax = 4096
-	// topicsMin replaces topicsMax if there is no memory for a long list, which takes listBytes.
+	// topicsMin replaces topicsMax when the listBytes needed for a long list cannot be reserved.
 	topicsMin = 256
 	listBytes = topicsMax * 16
 )
 
-// retainedTopics are topics whose retained messages a new subscription still has to get. Only one
-// subscription of a session has a list of topics at a time, since a client may have many
-// subscriptions to all topics.
+// retainedTopics lists the topics whose retained messages a new subscription has yet to receive. Only one
+// subscription per session holds a list at a time, since a client may have many subscriptions that match
+// every topic.
 type retainedTopics struct {
 	sub    *subscription
 	choice *choice
 	topics []string // the next topics; nil before lookUp
-	after  string   // the next lookUp begins after this topic; "" if there are no more
+	after  string   // the next lookUp starts after this topic; "" if there are no more
 }
 
-// awaitIndex waits until the retained messages are known that were committed before the
-// subscription.
+// awaitIndex waits until all retained messages committed before the subscription have been indexed.
 func (s *subscription) awaitIndex() {
 	f := s.reader.f
 	f.mu.Lock()
@@ -53,12 +52,12 @@ func (s *subscription) awaitIndex() {
 	}
 }
 
-// choice defines the retained messages that a new subscription gets from the index. It gets newer
+// choice selects the retained messages that a new subscription receives from the index. It receives newer
 // ones from the log.
 type choice struct {
-	below   map[metadata.PartitionID]int64 // includes the messages below these offsets
-	others  bool                           // includes all messages of other partitions
-	renewed map[string]bool                // excludes the messages of these topics
+	below   map[metadata.PartitionID]int64 // include messages below these offsets
+	others  bool                           // include all messages from other partitions
+	renewed map[string]bool                // exclude messages on these topics
 }
 
 func (c *choice) has(m *record.Message) bool {
@@ -66,9 +65,9 @@ func (c *choice) has(m *record.Message) bool {
 	return (ok && m.Offset < next || !ok && c.others) && !c.renewed[m.Topic]
 }
 
-// chooseRetained returns the choice for the partition only, or for all partitions if only is nil.
-// It leaves out the partitions whose retained messages are not all known yet. deliverLate is called
-// for them later. The caller has called Reader.hold, and holds mu.
+// chooseRetained selects the retained messages of the partition only, or of all partitions if only is nil. It
+// omits partitions that are not fully indexed yet; deliverLate is called for those later. The caller must
+// have called Reader.hold and must hold Fanout.mu.
 func (s *subscription) chooseRetained(only *partition) *choice {
 	c := &choice{below: map[metadata.PartitionID]int64{}, others: only == nil, renewed: map[string]bool{}}
 	for _, at := range s.scopes {
@@ -87,7 +86,7 @@ func (s *subscription) chooseRetained(only *partition) *choice {
 	return c
 }
 
-// deliverRetained queues the chosen messages for delivery, and releases the reader.
+// deliverRetained queues the selected messages for delivery and releases the reader.
 func (s *subscription) deliverRetained(c *choice) {
 	r := s.reader
 	r.f.mu.Lock()
@@ -98,7 +97,7 @@ func (s *subscription) deliverRetained(c *choice) {
 	}
 }
 
-// deliverLate queues the retained messages of a partition that were not known in time.
+// deliverLate queues the retained messages of a partition that was not indexed in time.
 func (s *subscription) deliverLate(p *partition) {
 	r := s.reader
 	r.f.mu.Lock()
@@ -112,9 +111,9 @@ func (s *subscription) deliverLate(p *partition) {
 	s.deliverRetained(c)
 }
 
-// repeatRetained makes sure that the reader gets its early messages with the retain flag again,
-// from the log. They are newer than the messages in the index, so their topics are added to
-// renewed. Fanout.mu is held.
+// repeatRetained arranges for retained messages that the reader received early to be delivered again from the
+// log. They are newer than the messages in the index, so their topics are added to renewed. Fanout.mu must be
+// held.
 func (pr *partitionReader) repeatRetained(filter string, renewed map[string]bool) {
 	e := &pr.partition.early
 	e.mu.Lock()
@@ -131,8 +130,8 @@ func (pr *partitionReader) repeatRetained(filter string, renewed map[string]bool
 	}
 }
 
-// Resume continues the deliveries to a subscriber that has refused a message, and has room again.
-// It never blocks, and may be called with the subscriber's lock held.
+// Resume resumes delivery to a subscriber that rejected a message and now has capacity again. It never
+// blocks, and may be called with the subscriber's lock held.
 func (r *Reader) Resume() {
 	f := r.f
 	f.resumeMu.Lock()
@@ -144,7 +143,7 @@ func (r *Reader) Resume() {
 	}
 }
 
-// resume continues the deliveries to the readers that have called Resume.
+// resume resumes delivery to the readers that have called Resume.
 func (f *Fanout) resume() {
 	for r := f.nextResumed(); r != nil; r = f.nextResumed() {
 		r.deliverRetained()
@@ -176,7 +175,7 @@ func (f *Fanout) nextResumed() *Reader {
 	return nil
 }
 
-// deliverRetained delivers retained messages until the subscriber has no room.
+// deliverRetained delivers retained messages until the subscriber rejects one.
 func (r *Reader) deliverRetained() {
 	taken := false
 	for x, ok := r.nextRetained(); ok; x, ok = r.nextRetained() {
@@ -198,8 +197,8 @@ func (r *Reader) deliverRetained() {
 	}
 }
 
-// nextRetained returns the retained messages to deliver next, with one topic at least. If it has to search for them, it
-// returns false, and calls Resume later.
+// nextRetained returns the next list of retained topics to deliver, which is never empty. If a search is
+// needed first, it returns false and arranges for Resume to be called later.
 func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
 	for !r.isSearching.Load() {
 		r.f.mu.RLock()
@@ -221,15 +220,16 @@ func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
 	return retainedTopics{}, false
 }
 
-// searches are the calls of lookUp for filters with wildcards, which may go through all retained messages. One goroutine
-// makes them, so the readers that only resume don't wait. Holders take turns.
+// searches queues the lookUp calls for wildcard filters, which may scan all retained messages. They run on a
+// separate goroutine so that they do not delay readers that only need to resume. Principals are served
+// round-robin.
 type searches struct {
 	mu      sync.Mutex
-	waiting map[quota.Holder][]retainedTopics // nil while the goroutine does not run
-	turns   []quota.Holder                    // those with waiting searches; the first one has its turn
+	waiting map[quota.Holder][]retainedTopics // nil while the goroutine is not running
+	turns   []quota.Holder                    // principals with pending searches; the first one is being served
 }
 
-// queueSearch finds the next topics of x, and then resumes its reader.
+// queueSearch queues a search for the next topics of x. The reader is resumed when the search completes.
 func (f *Fanout) queueSearch(x retainedTopics) {
 	s, holder := &f.searches, x.sub.reader.holder
 	s.mu.Lock()
@@ -254,8 +254,8 @@ func (s *searches) run() {
 	}
 }
 
-// next returns the next search. ok is false if no search waits, and then run has to end. With isDone, next first removes the
-// finished search, and gives the turn to the next holder.
+// next returns the next search. If none is pending, ok is false and run must exit. If isDone is set, next
+// first removes the completed search and moves on to the next principal.
 func (s *searches) next(isDone bool) (x retainedTopics, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -273,7 +273,7 @@ func (s *searches) next(isDone bool) (x retainedTopics, ok bool) {
 	return s.waiting[s.turns[0]][0], true
 }
 
-// lookUp finds the next topics.
+// lookUp fetches the next page of topics.
 func (r *retainedTopics) lookUp() {
 	all := r.sub.reader.f.c.Retained.Match(r.sub.Filter)
 	if r.after != "" || len(all) > topicsMax {
@@ -286,7 +286,7 @@ func (r *retainedTopics) lookUp() {
 	}
 }
 
-// keepRetained stores the remaining topics of x, unless its subscription has ended.
+// keepRetained stores the remaining topics of x, unless its subscription has been removed.
 func (r *Reader) keepRetained(x retainedTopics) {
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
@@ -303,8 +303,8 @@ func (r *Reader) keepRetained(x retainedTopics) {
 	r.countTopics()
 }
 
-// countTopics reserves the memory for a long list of topics, or releases it when the list has ended.
-// Without memory it shortens the list. mu is held.
+// countTopics reserves memory for a long list of topics, or releases it once the list is exhausted. If no
+// memory is available, it shortens the list. Fanout.mu must be held.
 func (r *Reader) countTopics() {
 	n := 0
 	if len(r.retained) > 0 {

@@ -15,14 +15,13 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// stalled is a Subscriber without room.
+// stalled is a Subscriber that rejects every message.
 type stalled struct{}
 
 func (stalled) Deliver(*record.Message, Delivery) bool { return false }
 func (stalled) Flush()                                 {}
 
-// A client takes no messages. There is one list of topics with retained messages for it, not one
-// for each subscription.
+// A client that accepts no messages holds a single list of retained topics, not one per subscription.
 func TestRetainedTopicsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestIndex()
@@ -48,8 +47,8 @@ func TestRetainedTopicsAreBounded(t *testing.T) {
 	})
 }
 
-// There are very many topics with retained messages. For a client that takes none, only a part of
-// the topics is listed. A client that takes messages gets each of them once.
+// With a very large number of retained topics, only some are listed for a client that accepts no messages. A
+// client that does accept messages receives each of them once.
 func TestManyRetainedTopics(t *testing.T) {
 	testManyRetainedTopics(t, &budget{}, topicsMax)
 	testManyRetainedTopics(t, &budget{isFull: true}, topicsMin)
@@ -70,7 +69,7 @@ func testManyRetainedTopics(t *testing.T, lists packet.Budget, listed int) {
 		}
 		synctest.Wait()
 		if n := cap(refusing.retained[0].topics); n > 2*listed {
-			t.Errorf("a list of %d topics for a client that takes no messages, want at most %d", n, 2*listed)
+			t.Errorf("a list of %d topics for a client that accepts no messages, want at most %d", n, 2*listed)
 		}
 		slices.Sort(b.all)
 		if got := len(slices.Compact(b.all)); got != topics || len(b.all) != topics {
@@ -101,7 +100,8 @@ func (slowIndex) Match(filter string) []string {
 	return nil
 }
 
-// 100 clients of one user have 10 searches each. Another user's search waits for one of them, and a plain topic for none.
+// One user has 100 clients with 10 searches each. Another user's search waits for just one of them, and a
+// filter without wildcards does not wait at all.
 func TestSearchesTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(1)
@@ -130,7 +130,8 @@ func TestSearchesTakeTurns(t *testing.T) {
 	})
 }
 
-// A client can't have thousands of filters that match one topic. Thousands that match different topics are no problem.
+// A client cannot have thousands of filters that match the same topic, but it can have thousands that match
+// different topics.
 func TestShapesAreLimited(t *testing.T) {
 	site, f := newFakeSite(1)
 	defer f.Wait()
@@ -156,6 +157,6 @@ func TestShapesAreLimited(t *testing.T) {
 	}
 	r.Unsubscribe(variant(2))
 	if err := subscribe(variant(fit + 1)); err != nil {
-		t.Errorf("another shape in the place of one: %v", err)
+		t.Errorf("replacing one shape with another: %v", err)
 	}
 }

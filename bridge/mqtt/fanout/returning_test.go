@@ -18,7 +18,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// counter is a Subscriber that takes all messages, and counts them.
+// counter is a Subscriber that accepts and counts every message.
 type counter struct{ got atomic.Int64 }
 
 func (c *counter) Deliver(*record.Message, Delivery) bool {
@@ -28,7 +28,7 @@ func (c *counter) Deliver(*record.Message, Delivery) bool {
 
 func (c *counter) Flush() {}
 
-// returning is a partition with records of some minutes, and sessions that were away meanwhile.
+// returning is a partition with a few minutes of records, and sessions that were offline during that time.
 // Each session has its own topic.
 type returning struct {
 	log      *testLog
@@ -69,7 +69,7 @@ func (r *returning) leave() {
 	r.f.Wait()
 }
 
-// Many sessions come back within some seconds. They read the log together, not each on its own.
+// Many sessions that reconnect within a few seconds read the log together rather than separately.
 func TestReturningSessionsReadTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const sessions, batches = 300, 600
@@ -94,8 +94,8 @@ func TestReturningSessionsReadTogether(t *testing.T) {
 	})
 }
 
-// BenchmarkReturning measures the CPU time for one session that comes back, and for 3,000 after a
-// power cut.
+// BenchmarkReturning measures the CPU time for one session to reconnect, and for 3,000 to reconnect after a
+// power failure.
 func BenchmarkReturning(b *testing.B) {
 	for _, sessions := range []int{1, 3000} {
 		b.Run(fmt.Sprintf("sessions=%d", sessions), func(b *testing.B) {
@@ -124,7 +124,7 @@ func cpuTime() time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// BenchmarkIdle measures the memory of subscribers that get no messages.
+// BenchmarkIdle measures the memory used by subscribers that receive no messages.
 func BenchmarkIdle(b *testing.B) {
 	const subscribers = 10_000
 	for range b.N {

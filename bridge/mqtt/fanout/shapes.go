@@ -6,18 +6,20 @@ import (
 	"strings"
 )
 
-// shapeLevelsMax limits the levels of all shapes of a client. It is enough for 128 shapes of 8 levels.
+// shapeLevelsMax limits the total number of levels in a client's shapes. It allows 128 shapes of 8 levels
+// each.
 const shapeLevelsMax = 1024
 
-// ErrShapes is the error of Subscribe for a client with too many shapes of filters.
-var ErrShapes = fmt.Errorf("its filters have wildcards in too many different places: such filters may have %d levels together", shapeLevelsMax)
+// ErrShapes is returned by Subscribe when a client's filters have too many different shapes.
+var ErrShapes = fmt.Errorf("its filters have wildcards in too many different places: such filters may have at most %d levels in total", shapeLevelsMax)
 
-// shapes counts a client's filters by the places of their wildcards: a/+/c and b/+/d have one shape. A topic matches at
-// most one filter of each shape. So the shapes bound the time that a client's filters take for each record, during which
-// the subscribers of the partition wait.
+// shapes counts a client's filters by shape, that is, by the positions of their wildcards: a/+/c and b/+/d
+// have the same shape. A topic matches at most one filter of each shape, so limiting the shapes bounds the
+// time spent matching each record against a client's filters, during which the partition's other subscribers
+// have to wait.
 type shapes struct {
-	counts []shapeCount // a map would take ten times the memory for the usual single shape
-	levels int          // of all shapes
+	counts []shapeCount // a map would use ten times the memory in the common case of a single shape
+	levels int          // total over all shapes
 }
 
 type shapeCount struct {
@@ -27,7 +29,7 @@ type shapeCount struct {
 
 func hasWildcard(filter string) bool { return strings.ContainsAny(filter, "+#") }
 
-// shapeOf returns a byte for each level, or "" for a filter without wildcards.
+// shapeOf returns a string with one byte per level of filter, or "" if filter has no wildcards.
 func shapeOf(filter string) string {
 	if !hasWildcard(filter) {
 		return ""
@@ -51,7 +53,7 @@ func (s *shapes) hasRoom(filter string) bool {
 	return shape == "" || s.levels+len(shape) <= shapeLevelsMax || s.index(shape) >= 0
 }
 
-// add adds a filter with n = 1, and removes it with n = -1.
+// add counts a filter in if n is 1, or out if n is -1.
 func (s *shapes) add(filter string, n int) {
 	shape := shapeOf(filter)
 	if shape == "" {

@@ -11,32 +11,32 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Share is a shared subscription. Each record is delivered to one of its members. The subscription has
-// a position in each partition, from which it continues after all members were away. One gateway of
-// the site serves each partition: see sharesite.go.
+// Share is a shared subscription (MQTT 5, section 4.8.2). Each record is delivered to one of its members. The
+// subscription keeps a position in each partition, from which it resumes after all members have been offline.
+// Each partition is served by one gateway of the site; see sharesite.go.
 type Share struct {
 	f      *Fanout
 	name   string // $share/GROUP/FILTER
-	filter string // only FILTER
+	filter string // just the FILTER part
 
-	// Guarded by mu, which is locked after Fanout.mu and before a subscriber's lock.
+	// Guarded by mu, which is acquired after Fanout.mu and before a subscriber's lock.
 	mu      sync.Mutex
 	members []*subscription
-	turn    int                     // the member that gets the next offer first
-	flushes map[Subscriber]struct{} // Flush has to be called for them
+	turn    int                     // index of the member that is offered the next message first
+	flushes map[Subscriber]struct{} // subscribers that need a Flush
 
-	// Guarded by positionsMu. While it is locked, only Fanout.resumeMu may be locked.
+	// Guarded by positionsMu. The only lock that may be acquired under it is Fanout.resumeMu.
 	positionsMu sync.Mutex
 	positions   map[metadata.PartitionID]*sharePosition
-	away        map[string]int64 // by subscription.member: when the session of a member that is away ends, by Config.Seconds
+	away        map[string]int64 // session expiry of each offline member, by Config.Seconds; keyed by subscription.member
 
-	hasUnrestrictedElsewhere bool // see sharerights.go
+	hasUnrestrictedElsewhere bool // see shareacl.go
 
-	// Changed with Fanout.mu held, and in change.
+	// Written only inside change, with Fanout.mu held.
 	creator     creator
-	hasGivenWay bool // its members are leaving, and its positions are given up
+	hasGivenWay bool // evicted: its members are disconnecting and its positions are discarded
 
-	// The last entry that was saved. Only runShares uses these fields.
+	// The most recently saved entry. Only runShares uses these fields.
 	saved       []byte // encoded; nil if none was saved
 	savedEntry  *shareEntry
 	savedAt     time.Time
@@ -50,32 +50,31 @@ func (s *Share) Name() string { return s.name }
 type sharePosition struct {
 	reader    *Reader             // nil if this gateway does not serve the partition
 	next      int64               // offset of the next record to deliver, if reader is nil
-	backAt    int64               // like absentPartition.backAt: where the last time without any member ended
+	backAt    int64               // like absentPartition.backAt; where the last period without any members ended
 	handovers uint64              // see partEntry
-	endedAt   time.Time           // when reading ended; zero after release
+	endedAt   time.Time           // when reading stopped; zero after release
 	open      map[int64]openState // unacknowledged records, by offset
 }
 
-// unacknowledgedMax limits sharePosition.open. At the limit, new records wait. Otherwise members
-// that fail again and again would leave more and more unacknowledged records.
+// unacknowledgedMax limits the size of sharePosition.open. New records wait while it is reached. Otherwise
+// members that fail repeatedly would accumulate unacknowledged records without bound.
 const unacknowledgedMax = 1 << 16
 
-// openState is the state of one record.
+// openState is the delivery state of one record.
 type openState byte
 
 const (
 	openNone     openState = iota // acknowledged, or not delivered yet
-	openSent                      // a member has it, and has not acknowledged it
-	openReturned                  // another member has to get it
+	openSent                      // delivered to a member that has not acknowledged it yet
+	openReturned                  // must be redelivered to another member
 )
 
-// sizeChecker is a Subscriber whose client may not accept all messages, since some are too large.
+// sizeChecker is a Subscriber for whose client some messages may be too large.
 type sizeChecker interface {
 	Fits(m *record.Message, delivery Delivery) bool
 }
 
-// Deliver implements Subscriber. It offers a message to one member after the other, until one takes
-// it.
+// Deliver implements Subscriber. It offers a message to each member in turn until one accepts it.
 func (s *Share) Deliver(m *record.Message, _ Delivery) (taken bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -104,11 +103,11 @@ func (s *Share) Deliver(m *record.Message, _ Delivery) (taken bool) {
 	}
 	if s.waitsForUnrestricted() {
 		s.setState(m, before)
-		s.members[0].reader.s.(restrictable).ReportBlockedShare(s.name) // all members here are restricted
+		s.members[0].reader.s.(restrictable).ReportBlockedShare(s.name) // all local members are restricted
 		return false
 	}
 	s.Done(m)
-	s.f.c.Missed.Inc() // the message fits no member
+	s.f.c.Missed.Inc() // no member can receive the message
 	return true
 }
 
@@ -122,17 +121,17 @@ func (s *Share) Flush() {
 	clear(s.flushes)
 }
 
-// Done is called when a member has acknowledged a message, or its session will repeat it.
+// Done must be called when a member has acknowledged a message, or when its session will redeliver it.
 func (s *Share) Done(m *record.Message) { s.setState(m, openNone) }
 
-// Return is called when a member has left without acknowledging a message. Another member gets it.
-// Like Done, it may be called with the subscriber's lock held.
+// Return must be called when a member leaves without acknowledging a message, which is then delivered to
+// another member. Like Done, it may be called with the subscriber's lock held.
 func (s *Share) Return(m *record.Message) {
 	s.setState(m, openReturned)
 	s.f.signalShares()
 }
 
-// isFull reports whether a record has to wait for acknowledgements of others.
+// isFull reports whether a record must wait until other records are acknowledged.
 func (s *Share) isFull(m *record.Message) bool {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
@@ -140,7 +139,7 @@ func (s *Share) isFull(m *record.Message) bool {
 	return p != nil && len(p.open) >= unacknowledgedMax && p.open[m.Offset] == openNone
 }
 
-// setState sets the state of a record, and returns the former state.
+// setState sets the state of a record and returns its previous state.
 func (s *Share) setState(m *record.Message, state openState) (before openState) {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
@@ -152,7 +151,7 @@ func (s *Share) setState(m *record.Message, state openState) (before openState) 
 	switch {
 	case state == openNone:
 		delete(p.open, m.Offset)
-		if !p.endedAt.IsZero() || len(p.open) == unacknowledgedMax/2 { // new records may wait for room
+		if !p.endedAt.IsZero() || len(p.open) == unacknowledgedMax/2 { // new records may be waiting for capacity
 			s.f.wakeShares()
 		}
 	case state == openSent || before != openNone: // otherwise another gateway serves the partition now
@@ -161,7 +160,7 @@ func (s *Share) setState(m *record.Message, state openState) (before openState) 
 	return before
 }
 
-// resume continues the deliveries when a member has room again, or when messages were returned.
+// resume resumes delivery after a member regains capacity or messages are returned.
 func (s *Share) resume() {
 	s.positionsMu.Lock()
 	returned := map[metadata.PartitionID][]int64{}
@@ -182,14 +181,14 @@ func (s *Share) resume() {
 		for len(offsets) > 0 && s.deliverAgain(id, offsets[0]) {
 			offsets = offsets[1:]
 		}
-		for _, offset := range offsets { // no member has room now, or the log can't be read
+		for _, offset := range offsets { // no member has capacity, or the log is unavailable
 			s.setState(&record.Message{Partition: id, Offset: offset}, openReturned)
 		}
 	}
 	s.Flush()
 }
 
-// deliverAgain offers a returned record to the members. It returns false if the record has to wait.
+// deliverAgain offers a returned record to the members. It returns false if the record must be retried later.
 func (s *Share) deliverAgain(id metadata.PartitionID, offset int64) bool {
 	m, err := s.f.Find(id, offset)
 	if err != nil {
@@ -198,13 +197,13 @@ func (s *Share) deliverAgain(id metadata.PartitionID, offset int64) bool {
 	if m != nil {
 		return s.Deliver(m, Delivery{})
 	}
-	s.f.c.Missed.Inc() // the record is deleted or lost
+	s.f.c.Missed.Inc() // the record has been deleted or lost
 	s.Done(&record.Message{Partition: id, Offset: offset})
 	return true
 }
 
-// FilterOfShared returns FILTER for a shared subscription $share/GROUP/FILTER, or "" if name is not a
-// valid one.
+// FilterOfShared returns the FILTER part of a shared subscription $share/GROUP/FILTER, or "" if name is not a
+// valid shared subscription.
 func FilterOfShared(name string) (filter string) {
 	rest, isShared := strings.CutPrefix(name, packet.SharedPrefix)
 	group, filter, _ := strings.Cut(rest, "/")
@@ -214,7 +213,7 @@ func FilterOfShared(name string) (filter string) {
 	return filter
 }
 
-// joinShare makes a reader a member of a shared subscription.
+// joinShare adds the reader to a shared subscription.
 func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.PartitionID) error {
 	ends := make(map[metadata.PartitionID]int64, len(partitions))
 	partitions, logs := r.f.findLogs(partitions)
@@ -265,7 +264,7 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 	return nil
 }
 
-// shareOf returns the shared subscription with a name, or creates it. mu is held.
+// shareOf returns the named shared subscription, creating it if necessary. f.mu must be held.
 func (f *Fanout) shareOf(name string, by creator) *Share {
 	if f.shares[name] == nil {
 		f.shares[name] = &Share{f: f, name: name, filter: FilterOfShared(name), creator: by, flushes: map[Subscriber]struct{}{},
@@ -274,7 +273,7 @@ func (f *Fanout) shareOf(name string, by creator) *Share {
 	return f.shares[name]
 }
 
-// leave removes a member. Fanout.mu is held.
+// leave removes a member. Fanout.mu must be held.
 func (s *Share) leave(sub *subscription) {
 	s.change(func() {
 		s.members = slices.DeleteFunc(s.members, func(m *subscription) bool { return m == sub })
@@ -286,8 +285,8 @@ func (s *Share) leave(sub *subscription) {
 	s.f.signalShares()
 }
 
-// change locks members and away together for f. If a client were in neither for a moment, the
-// subscription could be removed with its positions.
+// change calls f with the locks for both the connected and the offline members held. If a client were briefly
+// in neither set, the subscription could be removed along with its positions.
 func (s *Share) change(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

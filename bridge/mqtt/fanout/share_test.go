@@ -28,19 +28,19 @@ import (
 	"cistern/segstore/batch"
 )
 
-// testTable is the table of a site, which all gateways share.
+// testTable is the site-wide table that all gateways share.
 type testTable struct {
 	mu      sync.Mutex
 	values  map[string][]byte
 	changed chan struct{} // closed by the next change
-	alive   []string      // gateways
+	alive   []string      // names of the live gateways
 }
 
 func newTestTable(alive ...string) *testTable {
 	return &testTable{values: map[string][]byte{}, changed: make(chan struct{}), alive: alive}
 }
 
-// testSite is a Site with a testTable, for one gateway.
+// testSite is one gateway's Site, backed by a testTable.
 type testSite struct {
 	*testTable
 	self string
@@ -74,7 +74,7 @@ func (s *testSite) Put(_ context.Context, key string, value []byte) error {
 	return nil
 }
 
-// notify is called with the mutex held.
+// notify must be called with the mutex held.
 func (t *testTable) notify() {
 	close(t.changed)
 	t.changed = make(chan struct{})
@@ -105,8 +105,8 @@ type worker struct {
 	reader *Reader
 
 	mu         sync.Mutex
-	room       int  // how many messages it can have without acknowledging them
-	hasRefused bool // it has refused a message
+	room       int  // how many unacknowledged messages it can hold
+	hasRefused bool // it has rejected a message
 	unacked    []delivered
 }
 
@@ -145,7 +145,7 @@ func (w *worker) acknowledge(n int) {
 	}
 }
 
-// leave ends the connection. The session expires after some seconds.
+// leave disconnects the worker. Its session expires after the given number of seconds.
 func (w *worker) leave(expiry uint32) {
 	w.mu.Lock()
 	w.room = 0
@@ -174,10 +174,10 @@ type shareModel struct {
 	logs     []*testLog
 	table    *testTable
 	gateways []*testGateway
-	acked    map[string]int // acknowledgements by payload
-	sent     int            // messages
+	acked    map[string]int // acknowledgments by payload
+	sent     int            // number of messages
 	clients  int
-	mayCrash bool // gateways may crash, and members may be slow; then records may be repeated
+	mayCrash bool // gateways may crash and members may be slow, so records may be redelivered
 }
 
 func newShareModel(t *testing.T, seed uint64) *shareModel {
@@ -199,7 +199,7 @@ func (m *shareModel) start(i int) *testGateway {
 	return g
 }
 
-// crash ends a gateway without notice, and starts a new process of it.
+// crash kills a gateway without warning and starts a new process for it.
 func (m *shareModel) crash(i int) {
 	old := m.gateways[i]
 	old.isDead = true
@@ -208,7 +208,7 @@ func (m *shareModel) crash(i int) {
 	self := old.f.c.Site.(*testSite).self
 	m.table.alive = slices.DeleteFunc(m.table.alive, func(name string) bool { return name == self })
 	m.table.mu.Unlock()
-	for len(old.workers) > 0 { // to end the goroutines; the table gets no changes
+	for len(old.workers) > 0 { // stop the goroutines without changing the table
 		old.workers[0].leave(0)
 	}
 	old.f.Wait()
@@ -240,7 +240,7 @@ func (m *shareModel) step() {
 		m.sent++
 		m.logs[m.rng.IntN(len(m.logs))].commit(&batch.Record{Key: []byte("a/x"), Value: []byte(strconv.Itoa(m.sent))})
 	case n < 50:
-		if !m.mayCrash { // records are repeated if members take longer than handoverMax while another gateway takes over
+		if !m.mayCrash { // records are redelivered if members take longer than handoverMax during a handover
 			m.acknowledgeAll()
 		}
 		time.Sleep(time.Duration(m.rng.IntN(3000)) * time.Millisecond)
@@ -293,9 +293,9 @@ func (m *shareModel) finish() {
 	}
 }
 
-// The members of a shared subscription are connected to several gateways. Each record is delivered
-// to one member, and acknowledged once. Only after a crash some are repeated. The environment
-// variable CISTERN_SEED runs a single seed.
+// The members of a shared subscription are connected to several gateways. Each record is delivered to one
+// member and acknowledged once, and is redelivered only after a crash. Set the CISTERN_SEED environment
+// variable to run a single seed.
 func TestShared(t *testing.T) {
 	first, runs := uint64(0), uint64(100)
 	if testing.Short() {
@@ -317,7 +317,7 @@ func TestShared(t *testing.T) {
 				m.gateways = append(m.gateways, m.start(i))
 			}
 			m.join(m.gateways[0])
-			m.gateways[0].workers[0].leave(1 << 30) // its session keeps the subscription
+			m.gateways[0].workers[0].leave(1 << 30) // its session keeps the subscription alive
 			synctest.Wait()
 			for range 150 {
 				m.step()
@@ -327,7 +327,7 @@ func TestShared(t *testing.T) {
 	}
 }
 
-// A shared subscription has many members, connected and away. Its entry still fits into the table.
+// The entry of a shared subscription with many connected and offline members still fits in the table.
 func TestEntryWithManyMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newShareModel(t, 1)
@@ -347,7 +347,7 @@ func TestEntryWithManyMembers(t *testing.T) {
 		for _, value := range m.table.values {
 			e := &shareEntry{}
 			if err := msgpack.Unmarshal(value, e); err != nil || len(e.Clients) == 0 || len(e.Away) == 0 || len(value) > 20<<10 {
-				t.Errorf("an entry of %d bytes with %d clients connected and %d away, want some of both in 20 KiB: %v", len(value), len(e.Clients), len(e.Away), err)
+				t.Errorf("an entry of %d bytes with %d clients connected and %d offline, want some of both in 20 KiB: %v", len(value), len(e.Clients), len(e.Away), err)
 			}
 		}
 		for _, r := range all[500:] {
@@ -358,8 +358,8 @@ func TestEntryWithManyMembers(t *testing.T) {
 	})
 }
 
-// A member leaves with many unacknowledged messages. The other member has room for one at a time.
-// Each message is read again once, not all messages each time.
+// A member leaves with many unacknowledged messages, and the other member accepts only one at a time. Each
+// message is reread once, rather than all of them on every attempt.
 func TestReturnedMessagesAreReadOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newShareModel(t, 1)
@@ -390,8 +390,8 @@ func TestReturnedMessagesAreReadOnce(t *testing.T) {
 	})
 }
 
-// A member that acknowledges nothing gets unacknowledgedMax records. It gets the others after it
-// has acknowledged these.
+// A member that acknowledges nothing receives unacknowledgedMax records, and receives the rest only after
+// acknowledging those.
 func TestUnacknowledgedIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newShareModel(t, 1)
@@ -440,8 +440,7 @@ func (s *slowSite) Put(ctx context.Context, key string, value []byte) error {
 	return s.testSite.Put(ctx, key, value)
 }
 
-// joinSlowSite starts a gateway on which one client has a shared subscription. Partition 0 can't be
-// read then.
+// joinSlowSite starts a gateway on which one client has a shared subscription, with partition 0 unavailable.
 func joinSlowSite(t *testing.T) (*fakeSite, *slowSite, *Fanout, *Reader) {
 	site, f := newFakeSite(1)
 	site.commit("old")
@@ -453,8 +452,7 @@ func joinSlowSite(t *testing.T) (*fakeSite, *slowSite, *Fanout, *Reader) {
 	return site, s, f, r
 }
 
-// A gateway tries again and again to serve a partition that can't be read. The attempts write
-// nothing to the table.
+// A gateway's repeated attempts to serve an unavailable partition write nothing to the table.
 func TestFailedAttemptsWriteNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, s, f, r := joinSlowSite(t)
@@ -471,8 +469,8 @@ func TestFailedAttemptsWriteNothing(t *testing.T) {
 	})
 }
 
-// The last member leaves while the table can't be written. The gateway writes later that it no
-// longer serves the partitions. Otherwise no other gateway would ever serve them.
+// The last member leaves while the table cannot be written. The gateway must record later that it no longer
+// serves the partitions, or no other gateway would ever serve them.
 func TestServiceEndsAfterFailedWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, s, f, r := joinSlowSite(t)
@@ -496,7 +494,7 @@ func TestServiceEndsAfterFailedWrite(t *testing.T) {
 	})
 }
 
-// member is a Client of a user.
+// member is a Client that belongs to a user.
 type member struct {
 	inbox
 	user string
@@ -507,7 +505,8 @@ func (m *member) Memory() packet.Budget { return uncounted{} }
 func (m *member) SessionKey() string    { return m.user }
 func (m *member) GiveWay(string)        {}
 
-// The shared subscriptions of clients that are away count after a restart, too. They give way to those of another user.
+// The shared subscriptions of offline clients still count against the quota after a restart, and are evicted
+// in favor of another user's.
 func TestSharesFromBeforeARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := newTestTable("g")
@@ -528,12 +527,12 @@ func TestSharesFromBeforeARestart(t *testing.T) {
 			return granted
 		}
 		if greedy, other := subscribe("greedy"), subscribe("other"); greedy != 17 || other != 9 || len(table.values) != 17 {
-			t.Errorf("granted are %d and %d, the table has %d; want 17, 9 and 17", greedy, other, len(table.values))
+			t.Errorf("granted %d and %d, and the table has %d; want 17, 9 and 17", greedy, other, len(table.values))
 		}
 	})
 }
 
-// camera is a member that may receive none of the messages.
+// camera is a member that is not allowed to receive any of the messages.
 type camera struct {
 	inbox
 	reports atomic.Int64
@@ -543,8 +542,9 @@ func (*camera) Fits(*record.Message, Delivery) bool { return false }
 func (*camera) MayReceiveAll(string) bool           { return false }
 func (c *camera) ReportBlockedShare(string)         { c.reports.Add(1) }
 
-// A member that may not receive the messages takes none from a worker, wherever the two are connected, and also while the worker is
-// away. Without a worker, the messages don't wait.
+// A member that is not allowed to receive the messages does not take any away from a worker, regardless of
+// where the two are connected, even while the worker is offline. If there is no worker, the messages are not
+// held back.
 func TestRestrictedMemberDestroysNothing(t *testing.T) {
 	for _, at := range [][2]int{{0, 0}, {0, 1}, {1, 0}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -573,7 +573,7 @@ func TestRestrictedMemberDestroysNothing(t *testing.T) {
 			workerAt.workers[0].leave(3600)
 			send()
 			if c.reports.Load() == 0 {
-				t.Errorf("gateways %v: the waiting subscription is not reported", at)
+				t.Errorf("gateways %v: the blocked subscription was not reported", at)
 			}
 			m.join(workerAt)
 			send()

@@ -8,8 +8,9 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// Each shared subscription reads the log by itself, and writes its positions to flash. It stays while its members are away. So
-// the shared subscriptions of a gateway have a limit. Each counts with its entry in Site, and with shareBytes more.
+// Each shared subscription reads the log independently, writes its positions to disk, and persists while its
+// members are offline, so each gateway limits them. A subscription is charged the size of its entry in Site
+// plus shareBytes.
 const (
 	sharesBytesMax = 1 << 20
 	shareBytes     = 900
@@ -18,13 +19,15 @@ const (
 	SiteBytesMax = 16 * sharesBytesMax
 )
 
-// uncounted is the budget for the readers of a shared subscription. Its members have reserved memory for the filter.
+// uncounted is an unlimited budget for the readers of a shared subscription, whose members have already
+// reserved memory for the filter.
 type uncounted struct{}
 
 func (uncounted) Reserve(int) bool { return true }
 func (uncounted) Release(int)      {}
 
-// creator is the first member of a shared subscription at a gateway. The subscription counts for its holder.
+// creator is the first member of a shared subscription on a gateway. The subscription is charged to its
+// principal.
 type creator struct {
 	Holder quota.Holder `msgpack:"h,omitempty"`
 	Client string       `msgpack:"c,omitempty"`
@@ -35,7 +38,8 @@ func (c creator) claim(size int) quota.Claim {
 	return quota.Claim{Holder: c.Holder, Name: c.Client, Size: int64(size), Rank: c.At}
 }
 
-// admitShare reports whether there is room for another member of a shared subscription. mu is held.
+// admitShare reports whether the quota allows another member to join a shared subscription. f.mu must be
+// held.
 func (f *Fanout) admitShare(name string, by creator) bool {
 	size := len(by.Client)
 	if s := f.shares[name]; s == nil || s.hasGivenWay {
@@ -44,7 +48,8 @@ func (f *Fanout) admitShare(name string, by creator) bool {
 	return f.shareLimit.Admit(by.claim(size), f.shareClaims)
 }
 
-// shareClaims yields the shared subscriptions of this gateway, also those that only Site has. mu is held.
+// shareClaims yields a claim for each of this gateway's shared subscriptions, including those that exist only
+// in Site. f.mu must be held.
 func (f *Fanout) shareClaims(yield func(quota.Claim) bool) {
 	entries := f.ownEntries()
 	claim := func(name string, by creator) quota.Claim {
@@ -65,7 +70,7 @@ func (f *Fanout) shareClaims(yield func(quota.Claim) bool) {
 	}
 }
 
-// ownEntries returns the entries of this gateway in Site, by the names of their subscriptions.
+// ownEntries returns this gateway's entries in Site, keyed by subscription name.
 func (f *Fanout) ownEntries() map[string][]byte {
 	entries := map[string][]byte{}
 	if f.c.Site == nil {
@@ -80,7 +85,7 @@ func (f *Fanout) ownEntries() map[string][]byte {
 	return entries
 }
 
-// giveWay ends the connections of the members. When they have left, the subscription is removed. Fanout.mu is held.
+// giveWay disconnects the members. The subscription is removed once they have left. Fanout.mu must be held.
 func (s *Share) giveWay() {
 	s.change(func() { s.hasGivenWay = true })
 	s.mu.Lock()

@@ -5,28 +5,32 @@ import (
 	"strings"
 )
 
-// A member is restricted if it may receive only some topics of the subscription's filter. A message that no connected member may
-// receive is dropped. So a user with one topic could destroy the messages of other users by joining their group, while they are
-// away or at another gateway. Two rules prevent that:
+// A member is restricted if its ACL allows it to receive only some of the topics that match the
+// subscription's filter. A message that no connected member may receive is dropped. A user with access to a
+// single topic could therefore destroy other users' messages by joining their group while they are offline or
+// connected to another gateway. Two rules prevent this:
 //
-//   - A gateway with only restricted members serves no partition while an unrestricted member is connected to another one.
-//   - A message that the members here may not receive waits while the subscription has an unrestricted member anywhere.
+//   - A gateway that has only restricted members serves no partition while an unrestricted member is
+//     connected to another gateway.
+//   - A message that no local member may receive waits as long as the subscription has an unrestricted member
+//     anywhere.
 
-// restrictable is a Subscriber that is subject to an ACL. Its methods do not block.
+// restrictable is a Subscriber that is subject to an ACL. Its methods must not block.
 type restrictable interface {
 	// MayReceiveAll reports whether the client may receive every topic that matches a filter.
 	MayReceiveAll(filter string) bool
-	// ReportBlockedShare reports that a shared subscription waits for a member that may receive more.
+	// ReportBlockedShare reports that a shared subscription is waiting for a member with broader permissions.
 	ReportBlockedShare(name string)
 }
 
-// restrictedMark begins the names of restricted members in Share.away and shareEntry. It is not valid UTF-8, so no client id has
-// it, and it sorts last, so unrestricted members are the last to be left out of an entry.
+// restrictedMark prefixes the names of restricted members in Share.offline and shareEntry. It is not valid
+// UTF-8, so no client ID contains it. It also sorts last, so restricted members are dropped first when an
+// entry is truncated.
 const restrictedMark = "\xff"
 
 func isUnrestricted(member string) bool { return !strings.HasPrefix(member, restrictedMark) }
 
-// memberName returns the name of the reader as a member of a shared subscription with a filter.
+// memberName returns the reader's name as a member of a shared subscription to filter.
 func (r *Reader) memberName(filter string) string {
 	if x, ok := r.s.(restrictable); ok && !x.MayReceiveAll(filter) {
 		return restrictedMark + r.sessionKey
@@ -34,14 +38,16 @@ func (r *Reader) memberName(filter string) string {
 	return r.sessionKey
 }
 
-// deleteAway notes that a member is back, whose permissions may have changed. positionsMu is held.
+// deleteAway removes a reconnected member from the offline set. It tries both forms of the name, since the
+// member's permissions may have changed. positionsMu must be held.
 func (s *Share) deleteAway(member string) {
 	key := strings.TrimPrefix(member, restrictedMark)
 	delete(s.away, key)
 	delete(s.away, restrictedMark+key)
 }
 
-// hasUnrestricted reports whether an entry has an unrestricted member, connected or with a session.
+// hasUnrestricted reports whether the entry has an unrestricted member that is connected or has an unexpired
+// session.
 func (e *shareEntry) hasUnrestricted(now int64) bool {
 	for member, until := range e.Away {
 		if isUnrestricted(member) && until >= now {
@@ -62,7 +68,8 @@ func (s *Share) noteUnrestricted(others map[string]*shareEntry) {
 	s.hasUnrestrictedElsewhere = found
 }
 
-// waitsForUnrestricted reports whether a message that fits no member here has to wait for another member. mu is held.
+// waitsForUnrestricted reports whether a message that no local member can receive must wait for another
+// member. s.mu must be held.
 func (s *Share) waitsForUnrestricted() bool {
 	if slices.ContainsFunc(s.members, func(m *subscription) bool { return isUnrestricted(m.member) }) {
 		return false
@@ -70,5 +77,5 @@ func (s *Share) waitsForUnrestricted() bool {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
 	here := shareEntry{Away: s.away}
-	return s.hasUnrestrictedElsewhere || here.hasUnrestricted(0) // entry deletes those whose sessions have ended
+	return s.hasUnrestrictedElsewhere || here.hasUnrestricted(0) // Share.entry prunes the expired sessions
 }

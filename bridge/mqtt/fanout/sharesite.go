@@ -20,12 +20,11 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Site is the table in which gateways agree on shared subscriptions. Each gateway that has or had
-// members of a subscription has an entry for it. One gateway with connected members serves each
-// partition.
+// Site is the table that gateways use to coordinate shared subscriptions. Every gateway that has or had
+// members of a subscription keeps an entry for it. Each partition is served by one of the gateways with
+// connected members.
 type Site interface {
-	// Gateways returns the name of this gateway, and the names of all that are alive, including
-	// this one.
+	// Gateways returns the name of this gateway and the names of all live gateways, including this one.
 	Gateways() (self string, alive []string)
 	Range(prefix string) iter.Seq2[string, []byte]
 	Put(ctx context.Context, key string, value []byte) error // an empty value deletes the key
@@ -33,39 +32,36 @@ type Site interface {
 }
 
 const (
-	// saveInterval is how often the positions of shared subscriptions are saved. After a crash,
-	// another gateway repeats records from there.
+	// saveInterval is how often the positions of shared subscriptions are saved. After a crash, another
+	// gateway redelivers records from the last saved position.
 	saveInterval = 5 * time.Second
-	// handoverMax is how long acknowledgements are awaited before another gateway takes over a
-	// partition.
+	// handoverMax is how long to wait for acknowledgments before handing a partition over to another gateway.
 	handoverMax = 5 * time.Second
-	// spreadTime is longer than an entry takes to reach all gateways.
+	// spreadTime is an upper bound on the time for an entry to propagate to all gateways.
 	spreadTime = 200 * time.Millisecond
-	// openMax is the number of unacknowledged records in an entry. Site accepts values of up to 64
-	// KiB.
+	// openMax limits the unacknowledged records in an entry, since Site accepts values only up to 64 KiB.
 	openMax = 4096
-	// clientBytesMax limits the connected clients in an entry, and the clients that are away.
+	// clientBytesMax limits the size of each of an entry's client lists, connected and offline.
 	clientBytesMax = 8 << 10
 )
 
-// shareEntry is an entry of Site: the members of a shared subscription at one gateway, and its
-// positions there.
+// shareEntry is an entry in Site. It holds one gateway's members of a shared subscription, and its positions.
 type shareEntry struct {
-	Clients []string         `msgpack:"c,omitempty"` // connected members, see firstClients
-	Away    map[string]int64 `msgpack:"a,omitempty"` // members that are away, with the ends of their sessions by Config.Seconds
+	Clients []string         `msgpack:"c,omitempty"` // connected members; see firstClients
+	Away    map[string]int64 `msgpack:"a,omitempty"` // offline members and their session expiry, by Config.Seconds
 	Parts   []partEntry      `msgpack:"p,omitempty"`
 	Creator creator          `msgpack:"b,omitempty"`
 
-	isGivenUp bool // the entry is deleted when it is unused, even if other gateways have members
+	isGivenUp bool // delete the entry once it is unused, even if other gateways have members
 }
 
-// partEntry has the positions of a shared subscription in one partition.
+// partEntry holds the position of a shared subscription in one partition.
 type partEntry struct {
 	Stream    string  `msgpack:"s"`
 	Partition int32   `msgpack:"p"`
-	Handovers uint64  `msgpack:"t,omitempty"` // increased by each gateway that takes over; 0 if nothing was read yet
-	Next      int64   `msgpack:"n"`           // the first record that was not delivered
-	Open      []int64 `msgpack:"o,omitempty"` // records below Next that are not acknowledged
+	Handovers uint64  `msgpack:"t,omitempty"` // incremented by each gateway that takes over; 0 if nothing has been read yet
+	Next      int64   `msgpack:"n"`           // the first undelivered record
+	Open      []int64 `msgpack:"o,omitempty"` // unacknowledged records below Next
 	Serves    bool    `msgpack:"r,omitempty"` // the gateway serves the partition
 }
 
@@ -78,8 +74,8 @@ func (e *shareEntry) find(id metadata.PartitionID) *partEntry {
 	return nil
 }
 
-// signalShares makes runShares update all shared subscriptions, and starts it if necessary. It
-// never blocks, and any lock may be held.
+// signalShares asks runShares to update all shared subscriptions, starting it if necessary. It never blocks,
+// and may be called with any lock held.
 func (f *Fanout) signalShares() {
 	f.resumeMu.Lock()
 	defer f.resumeMu.Unlock()
@@ -90,10 +86,10 @@ func (f *Fanout) signalShares() {
 	}
 }
 
-// wakeShares makes runShares update all shared subscriptions, if it runs.
+// wakeShares asks runShares to update all shared subscriptions, but does not start it.
 func (f *Fanout) wakeShares() { retry.Wake(f.sharesDue) }
 
-// runShares updates the shared subscriptions while they have members here.
+// runShares keeps the shared subscriptions updated for as long as they have local members.
 func (f *Fanout) runShares() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -113,7 +109,7 @@ func (f *Fanout) runShares() {
 		select {
 		case <-f.sharesDue:
 		case <-tick.C:
-		case <-stop: // the members leave now
+		case <-stop: // the members are about to leave
 			stop = nil
 		}
 		if !f.endFormerService() && stop != nil {
@@ -124,11 +120,12 @@ func (f *Fanout) runShares() {
 	}
 }
 
-// updatesMax is the number of shared subscriptions that are updated at once. Their entries share commits, so a new
-// subscription does not wait for a commit of each other one.
+// updatesMax is the number of shared subscriptions that are updated concurrently. Their entries are committed
+// together, so a new subscription does not have to wait for a separate commit for each of the others.
 const updatesMax = 256
 
-// updateShares reports whether any shared subscription has members here, and whether all entries are saved.
+// updateShares updates all shared subscriptions. It reports whether any of them has local members, and
+// whether all entries were saved.
 func (f *Fanout) updateShares() (hasMembers, isSaved bool) {
 	f.mu.RLock()
 	shares := slices.Collect(maps.Values(f.shares))
@@ -148,8 +145,8 @@ func (f *Fanout) updateShares() (hasMembers, isSaved bool) {
 	return anyMembers.Load(), !anyUnsaved.Load()
 }
 
-// Start lets other gateways take over the shared subscriptions that this one served before a crash.
-// It retries until stop is closed.
+// Start releases the shared subscriptions that this gateway was serving before a crash, so that other
+// gateways can take them over. It retries in the background until stop is closed.
 func (f *Fanout) Start(stop <-chan struct{}) {
 	if f.c.Site != nil {
 		f.resumeMu.Lock()
@@ -159,8 +156,8 @@ func (f *Fanout) Start(stop <-chan struct{}) {
 	}
 }
 
-// endFormerService ends the service of this gateway's former process in all its entries. It returns
-// false if it has to be called again.
+// endFormerService clears the connected members and served partitions that this gateway's previous process
+// left in its entries. It returns false if it must be retried.
 func (f *Fanout) endFormerService() bool {
 	if f.c.Site == nil || f.isStarted {
 		return true
@@ -184,8 +181,7 @@ func (e *shareEntry) serves() bool {
 	return slices.ContainsFunc(e.Parts, func(p partEntry) bool { return p.Serves })
 }
 
-// endService changes the entry to that of a gateway that has no connected members, and serves no
-// partition.
+// endService updates the entry to show no connected members and no served partitions.
 func (e *shareEntry) endService() {
 	e.Clients = nil
 	for i := range e.Parts {
@@ -198,12 +194,12 @@ func (e *shareEntry) encode() []byte {
 	encoder := msgpack.NewEncoder(&b)
 	encoder.SetSortMapKeys(true)
 	if err := encoder.Encode(e); err != nil {
-		panic(err) // an entry can always be encoded
+		panic(err) // encoding an entry cannot fail
 	}
 	return b.Bytes()
 }
 
-// endSharing reports whether runShares can end: false if another update is due.
+// endSharing reports whether runShares may exit, which it may not if another update is pending.
 func (f *Fanout) endSharing() bool {
 	f.resumeMu.Lock()
 	defer f.resumeMu.Unlock()
@@ -211,9 +207,8 @@ func (f *Fanout) endSharing() bool {
 	return !f.sharing
 }
 
-// update starts and ends the service of partitions, and writes the entry of this gateway. It
-// reports whether there are members here, and whether the table has the current entry. Only
-// runShares calls it.
+// update starts and stops serving partitions as needed, and writes this gateway's entry. It reports whether
+// there are local members, and whether the table is up to date. Only runShares calls it.
 func (s *Share) update() (hasMembers, isSaved bool) {
 	clients := s.clients()
 	others := s.others()
@@ -222,7 +217,7 @@ func (s *Share) update() (hasMembers, isSaved bool) {
 	positions := maps.Clone(s.positions)
 	s.positionsMu.Unlock()
 	for id, p := range positions {
-		if isServed(id, others) { // members were connected there, so this gateway's first one has ended no absence
+		if isServed(id, others) { // members were connected elsewhere, so the subscription was not offline before the first local one joined
 			s.positionsMu.Lock()
 			p.backAt = 0
 			s.positionsMu.Unlock()
@@ -232,7 +227,7 @@ func (s *Share) update() (hasMembers, isSaved bool) {
 			s.stop(id, p)
 		}
 		if p.reader == nil && !p.endedAt.IsZero() {
-			s.release(p, s.isEmpty()) // not len(clients): a client that has joined since may have messages
+			s.release(p, s.isEmpty()) // not len(clients), because a client that has joined since may hold messages
 		}
 		if p.reader == nil && mustServe && p.endedAt.IsZero() {
 			s.serve(id, p, others)
@@ -243,14 +238,14 @@ func (s *Share) update() (hasMembers, isSaved bool) {
 	return len(clients) > 0, isSaved
 }
 
-// clients returns the names of the members here.
+// clients returns the names of the local members.
 func (s *Share) clients() (all []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.clientsLocked()
 }
 
-// clientsLocked is clients for callers that hold mu.
+// clientsLocked is like clients, but s.mu must be held.
 func (s *Share) clientsLocked() (all []string) {
 	for _, m := range s.members {
 		all = append(all, m.member)
@@ -265,8 +260,8 @@ func (s *Share) isEmpty() bool {
 	return len(s.members) == 0
 }
 
-// others returns the entries of the other gateways, by name. Until save has written an entry, it
-// includes the old entry of this gateway.
+// others returns the entries of the other gateways, keyed by gateway name. Until save has written an entry,
+// the result also includes this gateway's previous entry.
 func (s *Share) others() map[string]*shareEntry {
 	all := map[string]*shareEntry{}
 	if s.f.c.Site == nil {
@@ -290,8 +285,8 @@ func (s *Share) others() map[string]*shareEntry {
 	return all
 }
 
-// restore continues from the old entry of this gateway. The entry was written before a restart, or
-// before the last member left.
+// restore resumes from this gateway's previous entry, which was written before a restart or before the last
+// member left.
 func (s *Share) restore(e *shareEntry) {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
@@ -301,8 +296,8 @@ func (s *Share) restore(e *shareEntry) {
 	}
 }
 
-// isAnnounced reports whether the other gateways know that there are members here. Before that, two
-// gateways could start to serve a partition at the same time.
+// isAnnounced reports whether the other gateways know that this one has members. Until they do, two gateways
+// could start serving the same partition at the same time.
 func (s *Share) isAnnounced() bool {
 	if s.f.c.Site == nil {
 		return true
@@ -313,9 +308,9 @@ func (s *Share) isAnnounced() bool {
 	return s.savedEntry != nil && len(s.savedEntry.Clients) > 0 && time.Since(s.announcedAt) >= spreadTime
 }
 
-// mustServe reports whether this gateway has to serve a partition. It uses rendezvous hashing: all
-// gateways get the same result, and few partitions move when a gateway comes or goes. Gateways with
-// unrestricted members come first.
+// mustServe reports whether this gateway should serve a partition. It uses rendezvous hashing, so all
+// gateways reach the same result and few partitions move when a gateway joins or leaves. Gateways with
+// unrestricted members take precedence.
 func (s *Share) mustServe(id metadata.PartitionID, clients []string, others map[string]*shareEntry) bool {
 	if s.f.c.Site == nil {
 		return true
@@ -348,13 +343,13 @@ func isServed(id metadata.PartitionID, others map[string]*shareEntry) bool {
 	return false
 }
 
-// serve starts to read a partition, unless another gateway still reads it.
+// serve starts reading a partition, unless another gateway is still reading it.
 func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[string]*shareEntry) {
 	if isServed(id, others) {
 		return
 	}
 	log, err := s.f.c.Logs(id)
-	if err != nil { // the next update tries again
+	if err != nil { // the next update retries
 		return
 	}
 	next, err := firstOffset(log, s.takeOver(id, p, others))
@@ -370,17 +365,17 @@ func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[stri
 	r := s.f.Join(s, "", map[metadata.PartitionID]int64{id: next})
 	r.memory = uncounted{}
 	if err := r.Restore(packet.Subscription{Filter: s.filter, Options: 2}, []metadata.PartitionID{id}); err != nil {
-		s.f.c.Logger.Warn("mqtt: a shared subscription can't read a partition now", "subscription", s.name, "partition", id.String(), "error", err)
+		s.f.c.Logger.Warn("mqtt: a shared subscription cannot read a partition", "subscription", s.name, "partition", id.String(), "error", err)
 		return
 	}
 	s.positionsMu.Lock()
 	p.reader = r
-	p.handovers++ // only after success, since each handover is written to the table
+	p.handovers++ // only on success, since every handover is written to the table
 	s.positionsMu.Unlock()
 	r.restoredAt(func(*partition) int64 { return backAt })
 }
 
-// stop ends the reading of a partition.
+// stop stops reading a partition.
 func (s *Share) stop(id metadata.PartitionID, p *sharePosition) {
 	next := p.reader.end()[id]
 	s.positionsMu.Lock()
@@ -388,8 +383,7 @@ func (s *Share) stop(id metadata.PartitionID, p *sharePosition) {
 	p.reader, p.next, p.endedAt = nil, next, time.Now()
 }
 
-// takeOver continues from the position of the gateway that served a partition last. It returns the
-// next offset.
+// takeOver adopts the position of the gateway that last served a partition, and returns the next offset.
 func (s *Share) takeOver(id metadata.PartitionID, p *sharePosition, others map[string]*shareEntry) int64 {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
@@ -399,7 +393,7 @@ func (s *Share) takeOver(id metadata.PartitionID, p *sharePosition, others map[s
 	return p.next
 }
 
-// continueFrom adopts the positions of an entry if they are newer. positionsMu is held.
+// continueFrom adopts the position in an entry if it is newer. positionsMu must be held.
 func (p *sharePosition) continueFrom(x *partEntry) {
 	if x == nil || x.Handovers < p.handovers || x.Handovers == p.handovers && x.Next >= p.next && p.next >= 0 {
 		return
@@ -411,8 +405,8 @@ func (p *sharePosition) continueFrom(x *partEntry) {
 	}
 }
 
-// release lets another gateway serve a partition when all messages are acknowledged, or after
-// handoverMax. The other gateway repeats the unacknowledged messages.
+// release lets another gateway serve a partition once all messages are acknowledged, or after handoverMax.
+// The other gateway redelivers any unacknowledged messages.
 func (s *Share) release(p *sharePosition, isEmpty bool) {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
@@ -427,7 +421,7 @@ func (s *Share) release(p *sharePosition, isEmpty bool) {
 	p.endedAt = time.Time{}
 }
 
-// entry returns the current entry of this gateway.
+// entry builds this gateway's current entry.
 func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others map[string]*shareEntry) *shareEntry {
 	e := &shareEntry{}
 	for id, p := range positions {
@@ -438,7 +432,7 @@ func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others 
 		s.positionsMu.Lock()
 		x.Open = slices.Sorted(maps.Keys(p.open))
 		s.positionsMu.Unlock()
-		if len(x.Open) > openMax/len(positions) { // then all records from the first one on are repeated
+		if len(x.Open) > openMax/len(positions) { // too many to list, so redeliver everything from the first one on
 			x.Next, x.Open = x.Open[0], nil
 		}
 		e.Parts = append(e.Parts, x)
@@ -467,7 +461,7 @@ func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others 
 	return e
 }
 
-// compareAway sorts clients that are away: unrestricted ones come first, and then the session that ends last.
+// compareAway orders offline clients: unrestricted ones first, then by latest session expiry.
 func (s *Share) compareAway(a, b string) int {
 	if isUnrestricted(a) != isUnrestricted(b) {
 		return cmp.Compare(a, b)
@@ -475,12 +469,12 @@ func (s *Share) compareAway(a, b string) int {
 	return cmp.Or(cmp.Compare(s.away[b], s.away[a]), cmp.Compare(a, b))
 }
 
-// firstClients returns as many clients as an entry has room for. It need not have all: one client
-// is enough to keep the subscription.
+// firstClients returns as many clients as fit in an entry. The list need not be complete, since one client is
+// enough to keep the subscription alive.
 func firstClients(all []string) []string {
 	size := 0
 	for i, client := range all {
-		size += len(client) + 10 // for the length, and the end of the session
+		size += len(client) + 10 // overhead for the length and the session expiry
 		if size > clientBytesMax {
 			return all[:i]
 		}
@@ -488,11 +482,11 @@ func firstClients(all []string) []string {
 	return all
 }
 
-// isUnused reports whether no session has the subscription, and no partition is read for it.
+// isUnused reports whether the entry has no members, connected or offline, and serves no partition.
 func (e *shareEntry) isUnused() bool { return len(e.Clients) == 0 && len(e.Away) == 0 && !e.serves() }
 
-// save writes the entry to the table if it has changed, and returns false if that fails. It removes
-// a subscription that no session has any more.
+// save writes the entry to the table if it has changed, and returns false if the write fails. It removes a
+// subscription that no longer belongs to any session.
 func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (isSaved bool) {
 	if s.f.c.Site != nil {
 		value := e.encode()
@@ -520,7 +514,7 @@ func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (isSaved bool
 			s.saved, s.savedAt, s.savedEntry = append([]byte{}, value...), time.Now(), e
 		}
 	}
-	if e.isUnused() { // the table has its positions
+	if e.isUnused() { // its positions are safe in the table
 		s.f.mu.Lock()
 		defer s.f.mu.Unlock()
 		s.change(func() {
@@ -532,8 +526,8 @@ func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (isSaved bool
 	return true
 }
 
-// isDue reports whether an entry has to be saved now. Changes of positions alone wait for
-// saveInterval.
+// isDue reports whether an entry must be saved now. If only the positions have changed, it is saved at most
+// once per saveInterval.
 func (s *Share) isDue(e *shareEntry, value []byte) bool {
 	if s.saved == nil {
 		return true
@@ -548,7 +542,7 @@ func (s *Share) put(gateway string, value []byte) bool {
 	defer cancel()
 	err := s.f.c.Site.Put(ctx, s.name+"\x00"+gateway, value)
 	if err != nil {
-		s.f.c.Logger.Warn("mqtt: the position of a shared subscription can't be saved now", "subscription", s.name, "error", err)
+		s.f.c.Logger.Warn("mqtt: cannot save the position of a shared subscription", "subscription", s.name, "error", err)
 	}
 	return err == nil
 }

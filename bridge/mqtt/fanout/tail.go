@@ -16,29 +16,29 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Pauses between attempts to read a log after an error.
+// Bounds of the backoff between attempts to read a log after an error.
 const (
 	pauseMin = 100 * time.Millisecond
 	pauseMax = 5 * time.Second
 )
 
-// tail reads one partition from an offset on, and offers the records to its members.
+// tail reads one partition sequentially and offers the records to its members.
 type tail struct {
 	f    *Fanout
 	p    *partition
-	next atomic.Int64 // the next offset; only the tail's goroutine sets it, with Fanout.mu held for reading
+	next atomic.Int64 // the next offset; written only by the tail's goroutine, under the read lock on Fanout.mu
 
-	// Only of a catch-up tail, see catchup.go.
+	// Used only by catch-up tails; see catchup.go.
 	members    []*partitionReader
 	reads      int
 	wasRefused bool // see skipToMembers
 
-	// Only of the live tail, see early.go.
+	// Used only by the live tail; see early.go.
 	newcomers []newcomer
 
 	matched []*subscription
-	offers  []offer                 // of the current record
-	flushes map[Subscriber]struct{} // Flush has to be called for them
+	offers  []offer                 // offers of the current record
+	flushes map[Subscriber]struct{} // subscribers that need a Flush
 }
 
 // offer is the delivery of the current record to one reader.
@@ -47,10 +47,10 @@ type offer struct {
 	delivery Delivery
 }
 
-// buffers are for reading logs. An idle tail has none.
+// buffers is a pool of read buffers, so that an idle tail holds none.
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// runLive reads committed records as the live tail while the partition has readers.
+// runLive runs the live tail, reading committed records for as long as the partition has readers.
 func (t *tail) runLive() {
 	moved, unwatch := t.p.log.Watch()
 	defer unwatch()
@@ -80,8 +80,8 @@ func (t *tail) runLive() {
 	}
 }
 
-// readNext reads the next batches, and offers their records. After an error, the same records have
-// to be read again.
+// readNext reads the next batches and offers their records. After an error, the caller must retry the same
+// records.
 func (t *tail) readNext() error {
 	before := t.next.Load()
 	buf := buffers.Get().(*[]byte)
@@ -105,7 +105,7 @@ func (t *tail) readNext() error {
 }
 
 var (
-	errDeleted   = errors.New("retention has deleted them")
+	errDeleted   = errors.New("deleted by retention")
 	errNoRecords = errors.New("the log returned no records")
 )
 
@@ -150,11 +150,11 @@ func (t *tail) advance(next int64) {
 	t.next.Store(max(t.next.Load(), next))
 }
 
-// skip moves the tail behind records that are deleted or lost.
+// skip advances the tail past records that have been deleted or lost.
 func (t *tail) skip(next int64, err error) {
 	first := t.next.Load()
 	t.f.c.Missed.Add(int(min(next-first, math.MaxInt32)))
-	t.f.c.Logger.Warn("mqtt: subscribers miss records", incident.MessagesMissed.Attr(), "partition", t.p.id.String(), "first", first, "last", next-1, "error", err)
+	t.f.c.Logger.Warn("mqtt: subscribers missed records", incident.MessagesMissed.Attr(), "partition", t.p.id.String(), "first", first, "last", next-1, "error", err)
 	t.advance(next)
 }
 
@@ -162,7 +162,7 @@ func (t *tail) skip(next int64, err error) {
 func (t *tail) offerRecord(r *batch.Record) {
 	t.f.mu.RLock()
 	defer t.f.mu.RUnlock()
-	if t.p.readers == 0 { // the partition is closed, and another tail may read it already
+	if t.p.readers == 0 { // the partition is closed, and another tail may already be reading it
 		return
 	}
 	defer t.next.Store(r.Offset + 1)
@@ -172,7 +172,7 @@ func (t *tail) offerRecord(r *batch.Record) {
 	if len(t.matched) == 0 && !observe {
 		return
 	}
-	if !record.IsTopic(topic) || topic[0] == '$' { // the record was not published by MQTT
+	if !record.IsTopic(topic) || topic[0] == '$' { // the record was not published over MQTT
 		return
 	}
 	if record.IsCopy(r) {
@@ -202,7 +202,7 @@ func (t *tail) offerRecord(r *batch.Record) {
 	}
 }
 
-// addMatch adds a matching subscription to the offers, if it is for a member that needs the record.
+// addMatch adds a matching subscription to the offers if it belongs to a member that needs the record.
 func (t *tail) addMatch(sub *subscription, m *record.Message) {
 	s := sub.in(t.p)
 	if s == nil || s.tail.Load() != t || m.Offset < max(s.next, s.from) {
@@ -226,8 +226,8 @@ func (t *tail) addOffer(pr *partitionReader, sub *subscription, m *record.Messag
 	t.offers[pr.offer].delivery.add(sub, m)
 }
 
-// deliver offers a message to one reader. A reader without room keeps its position, and leaves the
-// tail.
+// deliver offers a message to one reader. If the reader rejects it, the reader keeps its position and leaves
+// the tail.
 func (t *tail) deliver(o *offer, m *record.Message) {
 	if o.partitionReader == nil { // see dropDelivered
 		return

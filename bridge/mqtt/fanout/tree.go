@@ -2,20 +2,20 @@ package fanout
 
 import "strings"
 
-// tree has the subscriptions by the levels of their filters. So the time to find the subscribers of
-// a topic does not depend on the number of other subscriptions.
+// tree is a trie of subscriptions, keyed by the levels of their filters. The time to find a topic's
+// subscribers therefore does not depend on the number of other subscriptions.
 type tree struct {
 	root treeNode
-	size int // subscriptions
+	size int // number of subscriptions
 }
 
-// treeNode is a level of some filters. Most nodes have at most one child, and need no map.
+// treeNode is one filter level in the trie. Most nodes have at most one child and so need no map.
 type treeNode struct {
 	plus, hash *treeNode
-	name       string // of the only child
+	name       string // level name of the only child
 	only       *treeNode
-	children   map[string]*treeNode // if there are several
-	subs       *subscription        // the first one whose filter ends here; its field next is the second one
+	children   map[string]*treeNode // used if there are several children
+	subs       *subscription        // head of the linked list of subscriptions whose filter ends here
 }
 
 func (n *treeNode) child(level string) *treeNode {
@@ -83,14 +83,14 @@ func (t *tree) insert(sub *subscription) {
 	t.size++
 }
 
-// remove removes sub, and the nodes that are empty without it.
+// remove removes sub and prunes the nodes that become empty.
 func (t *tree) remove(sub *subscription) {
 	t.root.remove(sub, sub.Filter, true)
 	t.size--
 }
 
-// remove removes sub below n. rest has the remaining levels of its filter, and hasRest is false
-// after the last one.
+// remove removes sub from the subtree at n. rest holds the remaining levels of its filter, and hasRest is
+// false after the last one.
 func (n *treeNode) remove(sub *subscription, rest string, hasRest bool) {
 	if hasRest {
 		level, after, found := strings.Cut(rest, "/")

@@ -10,7 +10,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// The tree finds the same subscriptions as packet.Match, filter by filter.
+// The tree finds the same subscriptions as calling packet.Match on each filter.
 func TestTreeMatch(t *testing.T) {
 	levels := []string{"a", "b", "", "$c", "+", "#"}
 	for seed := range uint64(100) {

@@ -11,18 +11,18 @@ import (
 )
 
 const (
-	// maxUnstored and maxUnstoredBytes limit the unstored messages that wait for the live tail of one partition.
+	// maxUnstored and maxUnstoredBytes limit the unstored messages queued for the live tail of one partition.
 	maxUnstored, maxUnstoredBytes = 8192, 4 << 20
-	// maxUnstoredWait is how long such a message waits for the records before it. They may never come, for example
-	// after an unclean election.
+	// maxUnstoredWait is how long such a message waits for the records that precede it. They may never
+	// arrive, for example after an unclean leader election.
 	maxUnstoredWait = time.Second
-	// unstoredPerFlush keeps a burst from filling the queues of subscribers that are fast enough.
+	// unstoredPerFlush keeps a burst from overflowing the queues of subscribers that could otherwise keep up.
 	unstoredPerFlush = 32
 )
 
-// unstoredQueue has the unstored messages of a partition that the live tail has not offered yet.
+// unstoredQueue holds a partition's unstored messages that the live tail has not offered yet.
 type unstoredQueue struct {
-	length atomic.Int32 // of entries; the live tail checks it for each record
+	length atomic.Int32 // len(entries); the live tail checks it for every record
 
 	mu      sync.Mutex
 	entries []unstoredEntry // oldest first
@@ -31,11 +31,12 @@ type unstoredQueue struct {
 
 type unstoredEntry struct {
 	record.Unstored
-	due time.Time // the end of maxUnstoredWait
+	due time.Time // when maxUnstoredWait expires
 }
 
-// PublishUnstored offers a message to the subscribers that keep up with its partition, after the records before it. It never
-// blocks. Subscribers that are behind or away miss it, and Config.Missed counts that for those that are connected.
+// PublishUnstored offers a message that could not be stored to the subscribers that are caught up with its
+// partition, after the records that precede it. It never blocks. Subscribers that are behind or offline miss
+// the message. Config.Missed counts the miss if they are connected.
 func (f *Fanout) PublishUnstored(u record.Unstored) {
 	if m := u.Message; u.MayBeStored {
 		f.superseded.add(sumOf(m.Payload, m.Topic, m.Time.UnixMilli()))
@@ -60,8 +61,8 @@ func (f *Fanout) PublishUnstored(u record.Unstored) {
 	retry.Wake(p.early.added)
 }
 
-// pop removes the oldest message if the live tail has reached its place, or if it has waited long enough. Otherwise it returns
-// nil, and how long that message may still wait, or 0 if there is none.
+// pop removes and returns the oldest message if the live tail has reached its position or it has waited long
+// enough. Otherwise it returns nil and the message's remaining wait, which is 0 if the queue is empty.
 func (q *unstoredQueue) pop(next int64) (m *record.Message, wait time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -78,7 +79,8 @@ func (q *unstoredQueue) pop(next int64) (m *record.Message, wait time.Duration) 
 	return first.Message, 0
 }
 
-// offerUnstored offers the unstored messages that are due. The channel gets a value when the next one is, and is nil if none waits.
+// offerUnstored offers the unstored messages that are due. It returns a channel that fires when the next one
+// is due, or nil if the queue is empty.
 func (t *tail) offerUnstored() <-chan time.Time {
 	if t.p.unstored.length.Load() == 0 {
 		return nil
@@ -92,7 +94,7 @@ func (t *tail) offerUnstored() <-chan time.Time {
 		case m == nil:
 			return nil
 		}
-		t.offerEarly() // so that the list of early messages knows who has this one already
+		t.offerEarly() // so that the early message list knows who has already received this one
 		t.offerOneUnstored(m)
 		t.f.c.Memory.Release(m.Size)
 		if n%unstoredPerFlush == 0 {
@@ -132,15 +134,16 @@ func (t *tail) offerOneUnstored(m *record.Message) {
 	}
 }
 
-// dropUnstored frees the messages that wait when the live tail ends.
+// dropUnstored frees the messages that are still queued when the live tail stops.
 func (t *tail) dropUnstored() {
 	for m, _ := t.p.unstored.pop(math.MaxInt64); m != nil; m, _ = t.p.unstored.pop(math.MaxInt64) {
 		t.f.c.Memory.Release(m.Size)
 	}
 }
 
-// supersededSet has the sums of QoS 0 messages that were offered as unstored, and whose records may still be committed. Subscribers
-// don't get these records, which would be duplicates, and outdated. Only the messages in flight when a disk fills up get here.
+// supersededSet holds the checksums of QoS 0 messages that were offered as unstored but whose records may
+// still be committed. Those records are not delivered, since they would be stale duplicates. Only messages
+// that are in flight when a disk fills up end up here.
 type supersededSet struct {
 	isUsed atomic.Bool
 

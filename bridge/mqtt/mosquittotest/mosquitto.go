@@ -15,7 +15,7 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// Broker is a broker on a loopback port of its own.
+// Broker is a Mosquitto process listening on its own loopback port.
 type Broker struct {
 	Address string // host:port
 
@@ -24,8 +24,8 @@ type Broker struct {
 	process *exec.Cmd
 }
 
-// Start runs a broker until the test ends. If Mosquitto is not installed, it skips the test. config has further lines for
-// mosquitto.conf. Without password_file, clients need no user.
+// Start runs a broker until the test ends, or skips the test if Mosquitto is not installed. config holds
+// additional lines for mosquitto.conf. Anonymous clients are allowed unless it sets password_file.
 func Start(t testing.TB, config string) *Broker {
 	t.Helper()
 	b := configure(t, config)
@@ -34,7 +34,8 @@ func Start(t testing.TB, config string) *Broker {
 	return b
 }
 
-// Try returns an error with the broker's log if it does not start with config, which is as for Start.
+// Try checks that the broker starts with config, as passed to Start. If it does not, the error contains the
+// broker's log.
 func Try(t testing.TB, config string) error {
 	t.Helper()
 	b := configure(t, config)
@@ -57,7 +58,7 @@ func configure(t testing.TB, config string) *Broker {
 		config += "allow_anonymous true\n"
 	}
 	if os.Getuid() == 0 {
-		config += "user root\n" // else it can't read the test's directory
+		config += "user root\n" // otherwise it cannot read the test's directory
 	}
 	file := filepath.Join(t.TempDir(), "mosquitto.conf")
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
@@ -66,7 +67,7 @@ func configure(t testing.TB, config string) *Broker {
 	return &Broker{Address: fmt.Sprintf("127.0.0.1:%d", port), t: t, command: []string{path, "-c", file}}
 }
 
-// Restart runs the broker again after Stop. It returns when the broker accepts connections.
+// Restart starts the broker again after Stop. It returns once the broker accepts connections.
 func (b *Broker) Restart() {
 	b.t.Helper()
 	if err := b.run(); err != nil {
@@ -84,7 +85,7 @@ func (b *Broker) run() error {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	started := make(chan string, 1) // "", or the log if the broker has ended
+	started := make(chan string, 1) // receives "" on startup, or the log if the broker exits
 	go func() {
 		var log strings.Builder
 		for lines := bufio.NewScanner(stderr); lines.Scan(); {
@@ -95,13 +96,13 @@ func (b *Broker) run() error {
 		}
 		started <- log.String()
 	}()
-	if log := await.Value(b.t, started, "the start of mosquitto"); log != "" {
+	if log := await.Value(b.t, started, "mosquitto to start"); log != "" {
 		return fmt.Errorf("mosquitto did not start:\n%s", log)
 	}
 	return nil
 }
 
-// Stop sends a signal and returns when the broker has ended.
+// Stop sends a signal to the broker and waits for it to exit.
 func (b *Broker) Stop(s syscall.Signal) {
 	b.process.Process.Signal(s)
 	b.process.Wait()

@@ -7,7 +7,8 @@ type Ack struct {
 	Properties Properties
 }
 
-// Decode reads the body of any of the four packets.
+// Decode decodes the body of any of the four packets (MQTT 5, sections 3.4 to 3.7). It returns an [*Error] if
+// the body is invalid.
 func (a *Ack) Decode(v Version, body []byte) error {
 	a.Reason = Success
 	a.Properties.Reset()
@@ -22,7 +23,7 @@ func (a *Ack) Decode(v Version, body []byte) error {
 	return c.done()
 }
 
-// AppendAck writes one of the four packets in its shortest form.
+// AppendAck appends one of the four packets to dst, in its shortest form.
 func AppendAck(dst []byte, v Version, t Type, id uint16, r Reason) []byte {
 	var flags byte
 	if t == TypePubrel {

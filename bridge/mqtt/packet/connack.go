@@ -1,14 +1,13 @@
 package packet
 
-// Connack is a CONNACK.
+// Connack is a CONNACK packet (MQTT 5, section 3.2).
 type Connack struct {
 	SessionPresent bool
 	Reason         Reason
 	Properties     Properties
 }
 
-// returnCode returns the CONNACK return code of MQTT 3.1.1 for a reason. There are only five codes
-// for refusals.
+// returnCode maps a reason code to an MQTT 3.1.1 CONNACK return code, of which only five indicate failure.
 func returnCode(r Reason) byte {
 	switch r {
 	case Success:
@@ -25,7 +24,8 @@ func returnCode(r Reason) byte {
 	return 3 // server unavailable
 }
 
-// Decode reads a CONNACK. With 3.1.1, Reason is the return code.
+// Decode decodes the body of a CONNACK. With MQTT 3.1.1, Reason is set to the return code. It returns an
+// [*Error] if the body is invalid.
 func (c *Connack) Decode(v Version, body []byte) error {
 	*c = Connack{}
 	reader := fieldReader{b: body}
@@ -41,7 +41,7 @@ func (c *Connack) Decode(v Version, body []byte) error {
 	return reader.done()
 }
 
-// AppendTo writes the packet. For 3.1.1 it converts the reason to a return code.
+// AppendTo appends the encoded packet to dst. For MQTT 3.1.1 it converts the reason to a return code.
 func (c *Connack) AppendTo(dst []byte, v Version) []byte {
 	var flags byte
 	if c.SessionPresent && v != V31 { // a reserved bit in 3.1

@@ -10,10 +10,9 @@ const (
 	flagUserName   = 1 << 7
 )
 
-// Connect is a CONNECT. Its slices are valid as long as the body it was
-// decoded from.
+// Connect is a CONNECT packet (MQTT 5, section 3.1). Its slices alias the body that it was decoded from.
 type Connect struct {
-	Version    Version // set even if Decode refuses it
+	Version    Version // set even if Decode rejects it
 	Bridge     bool    // the client is a Mosquitto bridge
 	CleanStart bool    // Clean Session in 3.1.1
 	KeepAlive  uint16  // seconds, 0 for none
@@ -36,8 +35,9 @@ type Will struct {
 	Properties Properties
 }
 
-// Decode reads a CONNECT. If the version is not supported, it returns UnsupportedProtocolVersion
-// and sets c.Version, so that the client can be answered.
+// Decode decodes the body of a CONNECT. It returns an [*Error] if the body is invalid. If the version is not
+// supported, the error's reason is [UnsupportedProtocolVersion] and c.Version is still set, so that the
+// server can respond to the client.
 func (c *Connect) Decode(body []byte) error {
 	*c = Connect{}
 	reader := fieldReader{b: body}
@@ -115,7 +115,7 @@ func (w *Will) decode(c *fieldReader, v Version) {
 	}
 }
 
-// AppendTo writes the packet.
+// AppendTo appends the encoded packet to dst.
 func (c *Connect) AppendTo(dst []byte) []byte {
 	level := c.Version
 	if c.Bridge {

@@ -9,8 +9,8 @@ import (
 	"testing/iotest"
 )
 
-// A packet that is too large is read to its end, without memory for all of it. Next returns its
-// first part, and then the whole next packet.
+// An oversized packet is consumed without being buffered in full. Next returns its first part, and then the
+// following packet intact.
 func TestCut(t *testing.T) {
 	const sizeMax = 64 << 10
 	for seed := range uint64(40) {
@@ -49,7 +49,7 @@ func TestCut(t *testing.T) {
 	}
 }
 
-// readCut returns the next packet, and cuts it if it is too large.
+// readCut returns the next packet, truncated if it is too large.
 func readCut(t *testing.T, r *Reader) (Header, []byte) {
 	t.Helper()
 	for {
@@ -84,7 +84,7 @@ func TestDecodePartly(t *testing.T) {
 		{"properties beyond the end", V5, 1, "\x00\x01#\x00\x01\x09\x01\x01x", true, "#", "\x09\x01\x01x", 0},
 		{"alias", V5, 1, "\x00\x01#\x00\x01\x05\x01\x01\x23\x00\x07x", true, "#", "x", 7},
 		{"alias 0", V5, 1, "\x00\x01#\x00\x01\x03\x23\x00\x00x", true, "#", "x", 0},
-		{"alias that is cut", V5, 1, "\x00\x01#\x00\x01\x03\x23\x01", true, "#", "\x03\x23\x01", 0},
+		{"truncated alias", V5, 1, "\x00\x01#\x00\x01\x03\x23\x01", true, "#", "\x03\x23\x01", 0},
 		{"packet id 0", V311, 1, "\x00\x01#\x00\x00x", false, "#", "", 0},
 		{"ends in the topic", V311, 1, "\x00\x09#", false, "", "", 0},
 	} {

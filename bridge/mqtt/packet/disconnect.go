@@ -1,13 +1,13 @@
 package packet
 
-// Disconnect is a DISCONNECT: a reason and properties, both of which may be left out.
-// In 3.1.1 it is empty.
+// Disconnect is a DISCONNECT packet (MQTT 5, section 3.14). Both the reason and the properties are optional.
+// In MQTT 3.1.1 the packet is empty.
 type Disconnect struct {
 	Reason     Reason
 	Properties Properties
 }
 
-// Decode reads the body of a DISCONNECT.
+// Decode decodes the body of a DISCONNECT. It returns an [*Error] if the body is invalid.
 func (d *Disconnect) Decode(v Version, body []byte) error {
 	*d = Disconnect{}
 	c := fieldReader{b: body}
@@ -20,7 +20,7 @@ func (d *Disconnect) Decode(v Version, body []byte) error {
 	return c.done()
 }
 
-// AppendTo writes the packet.
+// AppendTo appends the encoded packet to dst.
 func (d *Disconnect) AppendTo(dst []byte, v Version) []byte {
 	switch {
 	case v != V5 || d.Reason == Success && d.Properties.set == 0:
@@ -32,8 +32,8 @@ func (d *Disconnect) AppendTo(dst []byte, v Version) []byte {
 	return d.Properties.appendTo(append(dst, byte(d.Reason)))
 }
 
-// AppendPingreq writes a PINGREQ.
+// AppendPingreq appends a PINGREQ to dst.
 func AppendPingreq(dst []byte) []byte { return append(dst, byte(TypePingreq)<<4, 0) }
 
-// AppendPingresp writes a PINGRESP.
+// AppendPingresp appends a PINGRESP to dst.
 func AppendPingresp(dst []byte) []byte { return append(dst, byte(TypePingresp)<<4, 0) }

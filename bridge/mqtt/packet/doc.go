@@ -4,11 +4,11 @@
 //	byte 2..5   remaining length: a varint, at most four bytes, never longer than needed
 //	...         variable header (5.0: with properties), then payload
 //
-// A [Reader] splits the bytes of a connection into packets. Each packet has a type, for example
-// [Publish]. Its Decode method checks all rules of the standard, and its AppendTo method encodes
-// it. Decoded fields are slices of the Reader's buffer, so reading a PUBLISH allocates nothing.
+// A [Reader] splits a connection's byte stream into packets. Each kind of packet has its own type, such as
+// [Publish], with a Decode method that validates it against the specification and an AppendTo method that
+// encodes it. Decoded fields alias the Reader's buffer, so reading a PUBLISH does not allocate.
 //
-// The input is not trusted. A packet that is cut short, too long or invalid gives an [*Error] with
-// the MQTT 5 reason code for the client. Memory grows with the bytes that were received, never with
-// an announced length.
+// The input is untrusted. A truncated, oversized or invalid packet results in an [*Error] that carries the
+// MQTT 5 reason code to send to the client. Memory use grows with the bytes actually received, never with the
+// length that a packet announces.
 package packet

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// FuzzDecode decodes packets of both versions. If a packet is accepted, it stays the same when it
-// is encoded and decoded again.
+// FuzzDecode decodes packets of both versions, and checks that any accepted packet survives an encode/decode
+// round trip.
 func FuzzDecode(f *testing.F) {
 	for _, s := range samples() {
 		f.Add(s.b)
@@ -27,8 +27,8 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// FuzzReader checks that the packets do not depend on the sizes of the reads, and that the buffer
-// is at most twice as large as the received data.
+// FuzzReader checks that the packets do not depend on the read sizes, and that the buffer is at most twice
+// the size of the received data.
 func FuzzReader(f *testing.F) {
 	f.Add([]byte("\x30\x03\x00\x01a\xc0\x00"), 3)
 	f.Add([]byte("\x30\x80\x80\x30abc"), 0) // too large
@@ -39,12 +39,12 @@ func FuzzReader(f *testing.F) {
 		for {
 			h, body, err := whole.Next()
 			h2, body2, err2 := chunked.Next()
-			if err != nil { // the body of a packet that is too large is the part that was received until then
+			if err != nil { // the body of an oversized packet is whatever had been received so far
 				n := min(len(body), len(body2))
 				body, body2 = body[:n], body2[:n]
 			}
 			if h != h2 || !bytes.Equal(body, body2) || (err == nil) != (err2 == nil) {
-				t.Fatalf("read at once: %v % x %v; read in chunks: %v % x %v", h, body, err, h2, body2, err2)
+				t.Fatalf("single read: %v % x %v; read in chunks: %v % x %v", h, body, err, h2, body2, err2)
 			}
 			if len(chunked.buf) > max(bufferMin, 2*len(b), bufferMax) {
 				t.Fatalf("a buffer of %d bytes for %d received bytes", len(chunked.buf), len(b))
@@ -56,7 +56,7 @@ func FuzzReader(f *testing.F) {
 	})
 }
 
-// chunks is a reader that returns at most n bytes at once.
+// chunks is a reader that returns at most n bytes per call.
 type chunks struct {
 	b []byte
 	n int
@@ -91,7 +91,7 @@ func FuzzMatch(f *testing.F) {
 	})
 }
 
-// matchLevels is Match as the standard defines it, level by level.
+// matchLevels implements Match level by level, as the specification defines it.
 func matchLevels(filter, topic string) bool {
 	if topic[0] == '$' && strings.ContainsAny(filter[:1], "+#") {
 		return false

@@ -2,12 +2,12 @@ package packet
 
 import "fmt"
 
-// Limits of the format and of this package.
+// Limits imposed by the protocol and by this package.
 const (
 	RemainingLengthMax = 268_435_455 // the largest four-byte varint
 	StringBytesMax     = 65_535      // a string or binary field has a 16-bit length
-	IDsMax             = 65_535      // packet ids that one side may use at once
-	UserPropertiesMax  = 128         // user properties of one packet; our own limit
+	IDsMax             = 65_535      // packet IDs that one side may have in use at a time
+	UserPropertiesMax  = 128         // user properties per packet; our own limit
 )
 
 // Version is the protocol level of a CONNECT.
@@ -20,7 +20,7 @@ const (
 	V5   Version = 5
 )
 
-// bridgeBit is set in the protocol level of Mosquitto bridges with MQTT 3.1 or 3.1.1.
+// bridgeBit is set in the protocol level by Mosquitto bridges that use MQTT 3.1 or 3.1.1.
 const bridgeBit Version = 0x80
 
 // String returns the version's usual name.
@@ -63,28 +63,28 @@ var typeNames = [16]string{
 	"SUBSCRIBE", "SUBACK", "UNSUBSCRIBE", "UNSUBACK", "PINGREQ", "PINGRESP", "DISCONNECT", "AUTH",
 }
 
-// String returns the type's name as the specification writes it.
+// String returns the type's name as it appears in the specification.
 func (t Type) String() string { return typeNames[t&15] }
 
-// Header is the fixed header, with which every packet starts.
+// Header is the fixed header that starts every packet (MQTT 5, section 2.1.1).
 type Header struct {
 	Type   Type
 	Flags  byte
 	Length int // remaining length: bytes after the fixed header
 
-	// Cut is set if the body is only the first part of a packet that was too large: see Reader.Cut.
+	// Cut is set if the packet was too large and the body holds only its first part; see [Reader.Cut].
 	Cut bool
 }
 
-// Publish flags, bits of the fixed header.
+// PUBLISH flags in the fixed header.
 const (
 	flagRetain = 1 << 0
 	flagQoS    = 3 << 1
 	FlagDup    = 1 << 3 // the client has sent the message before
 )
 
-// ParseHeader reads the fixed header at the start of b. It returns the header's size, or 0 if b
-// does not have all of it.
+// ParseHeader parses the fixed header at the start of b. It returns the header's size, or 0 if b does not
+// hold a complete header. It returns an [*Error] if the flags or the remaining length are invalid.
 func ParseHeader(b []byte) (Header, int, error) {
 	if len(b) == 0 {
 		return Header{}, 0, nil
@@ -124,8 +124,8 @@ func (h Header) checkFlags() error {
 
 var errRequestFlags = malformed("reserved flags of PUBREL, SUBSCRIBE and UNSUBSCRIBE must be 0010")
 
-// CheckVersion refuses flags that only MQTT 3.1 allows: DUP on a repeated PUBREL, SUBSCRIBE or
-// UNSUBSCRIBE.
+// CheckVersion returns an [*Error] if the header has a flag that only MQTT 3.1 allows and v is another
+// version. That flag is DUP on a retransmitted PUBREL, SUBSCRIBE or UNSUBSCRIBE.
 func (h Header) CheckVersion(v Version) error {
 	if h.Type != TypePublish && h.Flags&FlagDup != 0 && v != V31 {
 		return errRequestFlags
@@ -143,7 +143,7 @@ func checkPublishFlags(flags byte) error {
 	return nil
 }
 
-// appendHeader writes a fixed header.
+// appendHeader appends a fixed header to dst.
 func appendHeader(dst []byte, t Type, flags byte, length int) []byte {
 	return appendVarint(append(dst, byte(t)<<4|flags), uint32(length))
 }

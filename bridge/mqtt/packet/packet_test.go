@@ -9,7 +9,7 @@ import (
 	"testing/iotest"
 )
 
-// decode decodes one whole packet, and returns it encoded again.
+// decode decodes one complete packet and returns it re-encoded.
 func decode(v Version, b []byte) ([]byte, error) {
 	h, body, err := NewReader(bytes.NewReader(b), RemainingLengthMax, nil).Next()
 	if err != nil {
@@ -59,7 +59,7 @@ func decode(v Version, b []byte) ([]byte, error) {
 	return append([]byte{byte(h.Type) << 4}, 0), nil
 }
 
-// packetBytes puts a fixed header before a body.
+// packetBytes prepends a fixed header to body.
 func packetBytes(first byte, body string) []byte {
 	return append(appendVarint([]byte{first}, uint32(len(body))), body...)
 }
@@ -82,7 +82,7 @@ func TestRefusedPackets(t *testing.T) {
 		{"remaining length of five bytes", V5, []byte{0x30, 0x80, 0x80, 0x80, 0x80, 0x01}, MalformedPacket},
 		{"remaining length longer than needed", V5, []byte{0x30, 0x83, 0x00, 0, 1, 'a'}, MalformedPacket},
 
-		{"CONNECT cut short", V5, packetBytes(0x10, "\x00\x04MQ"), MalformedPacket},
+		{"CONNECT truncated", V5, packetBytes(0x10, "\x00\x04MQ"), MalformedPacket},
 		{"CONNECT of another protocol", V5, packetBytes(0x10, "\x00\x04HTTP\x04\x02\x00\x00\x00\x00"), ProtocolError},
 		{"CONNECT of MQTT 2", V311, packetBytes(0x10, "\x00\x04MQTT\x02\x02\x00\x00\x00\x00"), UnsupportedProtocolVersion},
 		{"CONNECT of MQTT 3.1 under the newer name", V311, packetBytes(0x10, "\x00\x04MQTT\x03\x02\x00\x00\x00\x00"), UnsupportedProtocolVersion},
@@ -94,7 +94,7 @@ func TestRefusedPackets(t *testing.T) {
 		{"CONNECT will QoS without will", V311, packetBytes(0x10, "\x00\x04MQTT\x04\x0a\x00\x00\x00\x01a"), MalformedPacket},
 		{"CONNECT will topic with wildcard", V311, packetBytes(0x10, "\x00\x04MQTT\x04\x06\x00\x00\x00\x01a\x00\x01#\x00\x00"), TopicNameInvalid},
 		{"CONNECT 3.1.1 password without user", V311, packetBytes(0x10, "\x00\x04MQTT\x04\x42\x00\x00\x00\x01a\x00\x01p"), MalformedPacket},
-		{"CONNECT bytes left over", V311, packetBytes(0x10, con311+"\x00\x01ab"), MalformedPacket},
+		{"CONNECT trailing bytes", V311, packetBytes(0x10, con311+"\x00\x01ab"), MalformedPacket},
 		{"CONNECT client id not UTF-8", V311, packetBytes(0x10, con311+"\x00\x02\xc3\x28"), MalformedPacket},
 		{"CONNECT client id with U+0000", V311, packetBytes(0x10, con311+"\x00\x02a\x00"), MalformedPacket},
 		{"CONNECT client id with a surrogate", V311, packetBytes(0x10, con311+"\x00\x03\xed\xa0\x80"), MalformedPacket},
@@ -118,16 +118,16 @@ func TestRefusedPackets(t *testing.T) {
 		{"PUBLISH topic longer than the packet", V311, packetBytes(0x30, "\x00\x09abc"), MalformedPacket},
 		{"PUBLISH payload format 2", V5, packetBytes(0x30, "\x00\x01a\x02\x01\x02x"), ProtocolError},
 		{"PUBLISH response topic with wildcard", V5, packetBytes(0x30, "\x00\x01a\x04\x08\x00\x01#x"), ProtocolError},
-		{"PUBLISH user property cut short", V5, packetBytes(0x30, "\x00\x01a\x04\x26\x00\x01k"), MalformedPacket},
+		{"PUBLISH user property truncated", V5, packetBytes(0x30, "\x00\x01a\x04\x26\x00\x01k"), MalformedPacket},
 		{"PUBLISH property varint longer than needed", V5, packetBytes(0x30, "\x00\x01a\x80\x00"), MalformedPacket},
 
 		{"PUBACK packet id 0", V311, packetBytes(0x40, "\x00\x00"), ProtocolError},
 		{"PUBACK with a reason in 3.1.1", V311, packetBytes(0x40, "\x00\x01\x00"), MalformedPacket},
-		{"PUBREL cut short", V5, packetBytes(0x62, "\x00"), MalformedPacket},
-		{"PUBREL bytes left over", V5, packetBytes(0x62, "\x00\x01\x00\x00x"), MalformedPacket},
+		{"PUBREL truncated", V5, packetBytes(0x62, "\x00"), MalformedPacket},
+		{"PUBREL trailing bytes", V5, packetBytes(0x62, "\x00\x01\x00\x00x"), MalformedPacket},
 
 		{"SUBSCRIBE without filters", V311, packetBytes(0x82, "\x00\x01"), MalformedPacket},
-		{"SUBSCRIBE cut short before the options", V5, packetBytes(0x82, "\x00\x01\x00\x00\x01a"), MalformedPacket},
+		{"SUBSCRIBE truncated before the options", V5, packetBytes(0x82, "\x00\x01\x00\x00\x01a"), MalformedPacket},
 		{"SUBSCRIBE packet id 0", V5, packetBytes(0x82, "\x00\x00\x00\x00\x01a\x00"), MalformedPacket},
 		{"SUBSCRIBE empty filter", V311, packetBytes(0x82, "\x00\x01\x00\x00\x00"), MalformedPacket},
 		{"SUBSCRIBE QoS 3", V311, packetBytes(0x82, "\x00\x01\x00\x01a\x03"), MalformedPacket},
@@ -137,7 +137,7 @@ func TestRefusedPackets(t *testing.T) {
 		{"SUBSCRIBE No Local on a shared subscription", V5, packetBytes(0x82, "\x00\x01\x00\x00\x0a$share/g/a\x04"), ProtocolError},
 		{"SUBSCRIBE subscription id 0", V5, packetBytes(0x82, "\x00\x01\x02\x0b\x00\x00\x01a\x00"), MalformedPacket},
 		{"UNSUBSCRIBE without filters", V5, packetBytes(0xA2, "\x00\x01\x00"), MalformedPacket},
-		{"UNSUBSCRIBE cut short", V311, packetBytes(0xA2, "\x00\x01\x00\x02a"), MalformedPacket},
+		{"UNSUBSCRIBE truncated", V311, packetBytes(0xA2, "\x00\x01\x00\x02a"), MalformedPacket},
 		{"DISCONNECT with a body in 3.1.1", V311, packetBytes(0xE0, "\x00"), MalformedPacket},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -150,7 +150,7 @@ func TestRefusedPackets(t *testing.T) {
 	}
 }
 
-// samples are packets that stay the same when they are decoded and encoded.
+// samples returns packets that survive a decode/encode round trip unchanged.
 func samples() map[string]struct {
 	v Version
 	b []byte
@@ -225,8 +225,8 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// A packet that was cut short is not decoded. If its length is corrected it may be valid, and decoding
-// it does not panic.
+// A truncated packet is not decoded. If its length is corrected it may be valid, and decoding it must not
+// panic.
 func TestCutShort(t *testing.T) {
 	for name, s := range samples() {
 		for n := 1; n < len(s.b); n++ {
@@ -280,7 +280,7 @@ func TestTooManyUserProperties(t *testing.T) {
 	}
 }
 
-// An announced length takes no memory.
+// Announcing a large length does not cause an allocation.
 func TestAnnouncedLength(t *testing.T) {
 	announced := []byte{0x30, 0xff, 0xff, 0xff, 0x7f} // 256 MiB
 	r := NewReader(bytes.NewReader(announced), 256<<10, nil)
@@ -323,7 +323,7 @@ func TestReaderBudget(t *testing.T) {
 	}
 }
 
-// The packets do not depend on the sizes of the reads.
+// The packets do not depend on the read sizes.
 func TestReaderChunks(t *testing.T) {
 	var input []byte
 	for i := range 300 {
@@ -360,7 +360,7 @@ func TestReaderChunks(t *testing.T) {
 	}
 }
 
-// loop is a reader that repeats b for ever.
+// loop is a reader that repeats b forever.
 type loop struct {
 	b []byte
 	n int // the next byte to return
@@ -386,6 +386,6 @@ func TestPublishDecodesWithoutAllocating(t *testing.T) {
 		}
 	})
 	if n != 0 || seen == 0 {
-		t.Errorf("%v allocations for each PUBLISH, want 0; %d user properties, want some", n, seen)
+		t.Errorf("%v allocations per PUBLISH, want 0; %d user properties, want some", n, seen)
 	}
 }

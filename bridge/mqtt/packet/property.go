@@ -55,8 +55,8 @@ const (
 	kindPair
 )
 
-// kinds has the encoding of each property, and the slot of its value in
-// Properties.numbers or Properties.fields.
+// kinds maps each property to its encoding and to the index of its value in Properties.numbers or
+// Properties.fields.
 var kinds = [propertyMax + 1]struct {
 	kind kind
 	slot byte
@@ -73,13 +73,13 @@ var kinds = [propertyMax + 1]struct {
 	UserProperty: {kindPair, 0},
 }
 
-// Properties are the properties of one packet, decoded or to be written. The zero value has none.
+// Properties holds the properties of one packet, either decoded or to be encoded. The zero value is empty.
 type Properties struct {
-	set               uint64 // bit n: property n is present
+	set               uint64 // bit n is set if property n is present
 	numbers           [17]uint32
 	fields            [9][]byte
-	raw               []byte   // encoded properties, from which Users reads
-	users             int      // user properties in raw
+	raw               []byte   // encoded properties, from which UserProperties reads
+	users             int      // number of user properties in raw
 	cutBytes          int      // see CutUsers
 	moreSubscriptions []uint32 // subscription identifiers after the first
 }
@@ -144,10 +144,10 @@ func (p *Properties) SetField(id Property, v []byte) {
 	p.fields[kinds[id].slot] = v
 }
 
-// Remove removes a property that is not a user property.
+// Remove removes a property. It does not support user properties.
 func (p *Properties) Remove(id Property) { p.set &^= 1 << id }
 
-// AddUser adds a user property to packets that will be written.
+// AddUser adds a user property to an outgoing packet.
 func (p *Properties) AddUser(name, value string) {
 	p.raw = append(p.raw, byte(UserProperty))
 	p.raw = appendField(appendField(p.raw, name), value)
@@ -155,8 +155,7 @@ func (p *Properties) AddUser(name, value string) {
 	p.users++
 }
 
-// AddSubscriptions adds subscription identifiers: a PUBLISH has one for each subscription that
-// matches.
+// AddSubscriptions adds subscription identifiers. A PUBLISH carries one for each matching subscription.
 func (p *Properties) AddSubscriptions(ids []uint32) {
 	if len(ids) > 0 {
 		p.SetNumber(SubscriptionIdentifier, ids[0])
@@ -182,7 +181,7 @@ func (p *Properties) Clone() Properties {
 	return c
 }
 
-// skip skips the value of a property that was already checked.
+// skip skips the value of a property that has already been validated.
 func (f *fieldReader) skip(id Property) {
 	switch kinds[min(id, propertyMax)].kind {
 	case kindFlag:

@@ -2,7 +2,7 @@ package packet
 
 import "encoding/binary"
 
-// The properties that each packet may have, as sets of bits.
+// The properties allowed in each packet, as bit sets.
 var (
 	inConnect     = bits(SessionExpiryInterval, AuthenticationMethod, AuthenticationData, RequestProblemInfo, RequestResponseInfo, ReceiveMaximum, TopicAliasMaximum, UserProperty, MaximumPacketSize)
 	inWill        = bits(PayloadFormatIndicator, MessageExpiryInterval, ContentType, ResponseTopic, CorrelationData, WillDelayInterval, UserProperty)
@@ -43,7 +43,7 @@ func (f *fieldReader) property(p *Properties, allowed uint64) {
 		return
 	}
 	if id > propertyMax || allowed&(1<<id) == 0 {
-		f.fail(malformed("a property that this packet can't have"))
+		f.fail(malformed("a property is not allowed in this packet"))
 		return
 	}
 	property := Property(id)
@@ -90,7 +90,7 @@ func (f *fieldReader) checkValue(p *Properties, id Property) {
 		}
 	case ReceiveMaximum, MaximumPacketSize:
 		if v == 0 {
-			f.fail(protocol("a property that can't be 0 is 0"))
+			f.fail(protocol("a property that must be nonzero is 0"))
 		}
 	case SubscriptionIdentifier:
 		if v == 0 {
@@ -106,7 +106,7 @@ func (f *fieldReader) checkValue(p *Properties, id Property) {
 		}
 	default:
 		if kinds[id].kind == kindFlag && v > 1 {
-			f.fail(protocol("a property that can only be 0 or 1 has another value"))
+			f.fail(protocol("a boolean property is neither 0 nor 1"))
 		}
 	}
 }
@@ -146,7 +146,7 @@ func (p *Properties) sizeWithPrefix() int {
 	return varintSize(uint32(n)) + n
 }
 
-// appendTo writes p with its length prefix.
+// appendTo appends p to dst, with its length prefix.
 func (p *Properties) appendTo(dst []byte) []byte {
 	if p.set == 0 {
 		return append(dst, 0)
@@ -170,8 +170,8 @@ func (p *Properties) appendUsers(dst []byte) []byte {
 	return dst
 }
 
-// CutUsers removes the user properties, and returns them encoded. All sizes and lengths still include them, so in MQTT 5 the
-// caller has to write them after [Publish.AppendHead].
+// CutUsers removes the user properties and returns them in encoded form. All sizes and lengths still include
+// them, so with MQTT 5 the caller must write them after [Publish.AppendHead].
 func (p *Properties) CutUsers() []byte {
 	users := p.appendUsers(make([]byte, 0, len(p.raw)))
 	p.raw, p.users, p.cutBytes = nil, 0, len(users)

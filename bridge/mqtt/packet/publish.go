@@ -2,8 +2,8 @@ package packet
 
 import "encoding/binary"
 
-// Publish is a PUBLISH. Its slices are valid as long as the body it was
-// decoded from: with a Reader, until the next call of Next.
+// Publish is a PUBLISH packet (MQTT 5, section 3.3). Its slices alias the body that it was decoded from, so
+// with a Reader they are valid only until the next call to Next.
 type Publish struct {
 	Dup, Retain bool
 	QoS         byte
@@ -13,7 +13,8 @@ type Publish struct {
 	Properties  Properties
 }
 
-// Decode reads a PUBLISH with the flags of its fixed header.
+// Decode decodes a PUBLISH from the flags of its fixed header and its body. It returns an [*Error] if the
+// packet is invalid.
 func (p *Publish) Decode(v Version, flags byte, body []byte) error {
 	if err := checkPublishFlags(flags); err != nil {
 		return err
@@ -36,9 +37,8 @@ func (p *Publish) Decode(v Version, flags byte, body []byte) error {
 	return p.checkTopic(v)
 }
 
-// DecodePartly reads topic, topic alias, packet id and payload of a PUBLISH that is invalid or
-// incomplete. The topic may be invalid. DecodePartly returns false if topic or packet id can't be
-// read.
+// DecodePartly decodes the topic, topic alias, packet ID and payload of an invalid or truncated PUBLISH. The
+// topic may be invalid. It returns false if the topic or packet ID cannot be read.
 func (p *Publish) DecodePartly(v Version, body []byte) bool {
 	p.Properties.Reset()
 	c := fieldReader{b: body}
@@ -57,7 +57,8 @@ func (p *Publish) DecodePartly(v Version, body []byte) bool {
 	return true
 }
 
-// decodeAliasAndPayload reads both from c, which is at the start of the properties.
+// decodeAliasAndPayload reads the topic alias and the payload from c, which must be positioned at the start
+// of the properties.
 func (p *Publish) decodeAliasAndPayload(c fieldReader) {
 	size := int(c.varint())
 	if c.err != nil {
@@ -76,8 +77,7 @@ func (p *Publish) decodeAliasAndPayload(c fieldReader) {
 	}
 }
 
-// TopicOf returns the topic of a PUBLISH that can't be decoded, or the part of it that was
-// received.
+// TopicOf returns the topic of a PUBLISH that cannot be decoded, or as much of it as was received.
 func TopicOf(body []byte) []byte {
 	if len(body) < 2 {
 		return nil
@@ -116,12 +116,12 @@ func (p *Publish) bodySize(v Version) int {
 	return n
 }
 
-// AppendTo writes the packet.
+// AppendTo appends the encoded packet to dst.
 func (p *Publish) AppendTo(dst []byte, v Version) []byte {
 	return append(p.AppendHead(dst, v), p.Payload...)
 }
 
-// AppendHead writes the part of the packet before the payload.
+// AppendHead appends everything that precedes the payload to dst.
 func (p *Publish) AppendHead(dst []byte, v Version) []byte {
 	flags := p.QoS << 1
 	if p.Dup {

@@ -9,52 +9,51 @@ import (
 	"sync"
 )
 
-// Sizes of a Reader's buffer. It starts small, since most connections of a gateway are idle, and
-// grows while data keeps coming.
+// Sizes of a Reader's buffer. It starts small, since most of a gateway's connections are idle, and grows as
+// data keeps arriving.
 const (
 	bufferMin = 512
-	bufferMax = 16 << 10 // a larger buffer is only for larger packets
+	bufferMax = 16 << 10 // exceeded only to hold a larger packet
 )
 
-// smallBuffers has unused buffers of bufferMin bytes. A client that sends seldom needs one for each packet.
+// smallBuffers is a pool of buffers of bufferMin bytes. A client that sends infrequently takes one for each
+// packet.
 var smallBuffers = sync.Pool{New: func() any { return new([bufferMin]byte) }}
 
-// ErrNoMemory is returned by Next when a packet needs more buffer than the
-// Reader's Budget grants.
+// ErrNoMemory is returned by Next when a packet needs a larger buffer than the Reader's Budget allows.
 var ErrNoMemory = &Error{QuotaExceeded, "no memory left for packets of this size, try again later"}
 
-// Budget bounds the memory of many Readers together.
+// Budget limits the combined memory use of many Readers.
 type Budget interface {
-	Reserve(bytes int) bool // false if there is too little left
+	Reserve(bytes int) bool // returns false if not enough is left
 	Release(bytes int)
 }
 
 // Awaiter is a Budget that can wait until other Readers release memory.
 type Awaiter interface {
 	Budget
-	Await(bytes int) bool // like Reserve; false after a timeout
+	Await(bytes int) bool // like Reserve, but waits; returns false on timeout
 	IsScarce() bool       // if true, Readers reserve only the memory that a packet needs
 }
 
-// Reader splits the bytes of a connection into packets. It is for one goroutine. After a timeout of
-// the source, Next can be called again, and no bytes are lost.
+// Reader splits a connection's byte stream into packets. It is not safe for concurrent use. If the source
+// times out, Next can be called again without losing data.
 type Reader struct {
 	src        io.Reader
 	budget     Budget
 	sizeMax    int
 	buf        []byte
 	start, end int
-	isCutting  bool // see Cut
-	discarded  int  // bytes of the current packet
+	isCutting  bool // see Truncate
+	discarded  int  // bytes of the current packet discarded so far
 }
 
-// NewReader returns a Reader that refuses packets of more than sizeMax bytes.
-// budget may be nil.
+// NewReader returns a Reader that rejects packets larger than sizeMax bytes. budget may be nil.
 func NewReader(src io.Reader, sizeMax int, budget Budget) *Reader {
 	return &Reader{src: src, sizeMax: sizeMax, budget: budget}
 }
 
-// SetSizeMax changes the size limit from the next packet on.
+// SetSizeMax changes the size limit, starting with the next packet.
 func (r *Reader) SetSizeMax(n int) { r.sizeMax = n }
 
 // Buffered returns the number of received bytes that Next has not returned yet.
@@ -69,10 +68,11 @@ func (r *Reader) Ready() bool {
 	return err != nil || n > 0 && (n+h.Length > r.sizeMax && !r.isCutting || r.Buffered() >= n+h.Length)
 }
 
-// Next returns the next packet. The body is valid until the next call of Next or Shrink. Errors of
-// the source are returned unchanged, except that io.EOF inside a packet is io.ErrUnexpectedEOF. An
-// invalid or too large packet gives an *Error. If it is too large, the body is the part that was
-// received.
+// Next returns the next packet. The body is valid until the next call to Next or Shrink.
+//
+// It returns an [*Error] if the packet is invalid or too large. In the latter case the body holds the part
+// received so far. It returns [ErrNoMemory] if the budget is exhausted. Errors from the source are returned
+// unchanged, except that io.EOF in the middle of a packet becomes [io.ErrUnexpectedEOF].
 func (r *Reader) Next() (Header, []byte, error) {
 	for {
 		h, n, err := ParseHeader(r.buf[r.start:r.end])
@@ -84,7 +84,7 @@ func (r *Reader) Next() (Header, []byte, error) {
 			if r.isCutting {
 				return r.cut(h, n)
 			}
-			return h, r.buf[r.start+n : r.end], &Error{PacketTooLarge, fmt.Sprintf("a packet of %d bytes; allowed are %d", size, r.sizeMax)}
+			return h, r.buf[r.start+n : r.end], &Error{PacketTooLarge, fmt.Sprintf("a packet of %d bytes exceeds the limit of %d", size, r.sizeMax)}
 		}
 		if n > 0 && r.Buffered() >= size {
 			body := r.buf[r.start+n : r.start+size : r.start+size]
@@ -97,14 +97,14 @@ func (r *Reader) Next() (Header, []byte, error) {
 	}
 }
 
-// CutBytes is the size of the part that Cut keeps of a packet. A longer topic is kept whole.
+// CutBytes is how much of a packet Truncate keeps. A longer topic is still kept in full.
 const CutBytes = 8 << 10
 
-// Cut makes Next return the packet that it has just refused as too large, with the first part of
-// its body. The rest is discarded when it is received, so it takes no memory.
+// Cut makes Next return the packet that it just rejected as too large, with a truncated body. The remainder
+// is discarded as it arrives, so it uses no memory.
 func (r *Reader) Cut() { r.isCutting = true }
 
-// cut reads a packet to its end, and keeps the first part. n is the size of its fixed header.
+// cut consumes a packet and keeps only its first part. n is the size of its fixed header.
 func (r *Reader) cut(h Header, n int) (Header, []byte, error) {
 	for {
 		first := CutBytes
@@ -129,7 +129,7 @@ func (r *Reader) cut(h Header, n int) (Header, []byte, error) {
 	}
 }
 
-// fill makes room for more of a packet of the given size, and reads once.
+// fill makes space for more of a packet of the given size, and reads from the source once.
 func (r *Reader) fill(size int) error {
 	if r.start == r.end {
 		r.start, r.end = 0, 0
@@ -160,8 +160,8 @@ func (r *Reader) fill(size int) error {
 	return err
 }
 
-// grow doubles the full buffer. So memory grows with the received bytes, not with the announced
-// length.
+// grow doubles the buffer when it is full, so that memory use grows with the bytes received rather than with
+// the announced length.
 func (r *Reader) grow(size int) error {
 	next := max(bufferMin, 2*len(r.buf))
 	if next > bufferMax {
@@ -181,8 +181,8 @@ func (r *Reader) await(n int) bool {
 	return r.budget == nil || r.budget.Reserve(n)
 }
 
-// growEarly doubles the buffer after a read that has filled it, since more data is likely. If
-// memory is scarce, the buffer stays as it is.
+// growEarly doubles the buffer after a read has filled it, since more data is likely to follow. It does
+// nothing if memory is scarce.
 func (r *Reader) growEarly() {
 	if b, ok := r.budget.(Awaiter); ok && b.IsScarce() {
 		return
@@ -215,7 +215,7 @@ func (r *Reader) Shrink() {
 	r.Close()
 }
 
-// Close releases the buffer, with its content.
+// Close releases the buffer and discards its contents.
 func (r *Reader) Close() {
 	if r.budget != nil {
 		r.budget.Release(len(r.buf))

@@ -2,7 +2,7 @@ package packet
 
 import "fmt"
 
-// Reason is an MQTT 5 reason code. Codes from 0x80 mean failure.
+// Reason is an MQTT 5 reason code. Codes of 0x80 and above indicate failure.
 type Reason byte
 
 // The reason codes of MQTT 5, section 2.4.
@@ -52,10 +52,10 @@ const (
 	WildcardsNotSupported       Reason = 0xA2
 )
 
-// Failed reports whether r is the reason of a refusal or an error.
+// Failed reports whether r indicates a failure.
 func (r Reason) Failed() bool { return r >= 0x80 }
 
-// String returns the name of the code in the specification.
+// String returns the code's name as it appears in the specification.
 func (r Reason) String() string {
 	if i := int(r) - 0x80; i >= 0 && i < len(failureNames) {
 		return failureNames[i]
@@ -83,7 +83,7 @@ var failureNames = [...]string{
 	"maximum connect time", "subscription identifiers not supported", "wildcard subscriptions not supported",
 }
 
-// Error is the reason why a packet is refused. Only MQTT 5 clients get the reason code.
+// Error describes why a packet was rejected. Only MQTT 5 clients are sent the reason code.
 type Error struct {
 	Reason Reason
 	Detail string

@@ -1,14 +1,14 @@
 package packet
 
-// Suback is a SUBACK or an UNSUBACK: one reason per topic filter, in order.
-// The UNSUBACK of 3.1.1 has none.
+// Suback is a SUBACK or UNSUBACK packet (MQTT 5, sections 3.9 and 3.11). It has one reason code per topic
+// filter, in order, except that an MQTT 3.1.1 UNSUBACK has none.
 type Suback struct {
 	PacketID   uint16
 	Properties Properties
-	Reasons    []byte // Reason codes; valid as long as the body
+	Reasons    []byte // reason codes; aliases the decoded body
 }
 
-// Decode reads the body of a SUBACK or UNSUBACK.
+// Decode decodes the body of a SUBACK or UNSUBACK. It returns an [*Error] if the body is invalid.
 func (s *Suback) Decode(v Version, body []byte) error {
 	c := fieldReader{b: body}
 	s.Properties.Reset()
@@ -20,7 +20,8 @@ func (s *Suback) Decode(v Version, body []byte) error {
 	return c.err
 }
 
-// AppendTo writes the packet as t. A 3.1.1 client knows one failure, 0x80.
+// AppendTo appends the packet to dst as type t. MQTT 3.1.1 has only one failure code, 0x80, to which all
+// failures are mapped.
 func (s *Suback) AppendTo(dst []byte, v Version, t Type) []byte {
 	if v == V5 {
 		dst = appendHeader(dst, t, 0, 2+s.Properties.sizeWithPrefix()+len(s.Reasons))

@@ -5,12 +5,12 @@ import (
 	"iter"
 )
 
-// Options are the subscription options of one topic filter. MQTT 3.1.1 has
-// only the QoS.
+// Options are the subscription options of one topic filter (MQTT 5, section 3.8.3.1). MQTT 3.1.1 has only the
+// QoS.
 type Options byte
 
-// BridgeOptions are the options of all subscriptions of a Mosquitto bridge with MQTT 3.1 or 3.1.1:
-// No Local and Retain As Published.
+// BridgeOptions are the options implied for every subscription of a Mosquitto bridge that uses MQTT 3.1 or
+// 3.1.1: No Local and Retain As Published.
 const BridgeOptions Options = 4 | 8
 
 // QoS returns the highest QoS the subscriber wants.
@@ -19,18 +19,18 @@ func (o Options) QoS() byte { return byte(o & 3) }
 // NoLocal reports whether the subscriber does not want its own messages.
 func (o Options) NoLocal() bool { return o&4 != 0 }
 
-// RetainAsPublished reports whether the retain flag is to be passed on.
+// RetainAsPublished reports whether the retain flag must be preserved on delivery.
 func (o Options) RetainAsPublished() bool { return o&8 != 0 }
 
-// RetainHandling returns when retained messages are sent: 0 at each SUBSCRIBE, 1 if the
-// subscription is new, 2 never.
+// RetainHandling returns when retained messages are sent: 0 on every SUBSCRIBE, 1 only if the subscription is
+// new, 2 never.
 func (o Options) RetainHandling() byte { return byte(o >> 4 & 3) }
 
-// Subscription is a topic filter with its options, as a client asked for it.
+// Subscription is a topic filter and its options, as requested by a client.
 type Subscription struct {
 	Filter  string
 	Options Options
-	ID      uint32 // subscription identifier; 0: not set
+	ID      uint32 // subscription identifier, or 0 if none
 }
 
 func (o Options) validate(v Version) error {
@@ -45,14 +45,14 @@ func (o Options) validate(v Version) error {
 	return nil
 }
 
-// Subscribe is a SUBSCRIBE.
+// Subscribe is a SUBSCRIBE packet (MQTT 5, section 3.8).
 type Subscribe struct {
 	PacketID   uint16
 	Properties Properties
 	filters    []byte
 }
 
-// Decode reads a SUBSCRIBE.
+// Decode decodes the body of a SUBSCRIBE. It returns an [*Error] if the body is invalid.
 func (s *Subscribe) Decode(v Version, body []byte) error {
 	c := fieldReader{b: body}
 	s.decodeHead(&c, v, inSubscribe)
@@ -82,7 +82,7 @@ func (s *Subscribe) decodeHead(c *fieldReader, v Version, allowed uint64) {
 
 func checkFilter(filter []byte, o Options, v Version) error {
 	if !ValidFilter(string(filter)) {
-		return malformed("a topic filter is empty, or has a wildcard in a wrong place")
+		return malformed("a topic filter is empty or has a misplaced wildcard")
 	}
 	if o.NoLocal() && bytes.HasPrefix(filter, []byte(SharedPrefix)) {
 		return protocol("No Local on a shared subscription")
@@ -102,20 +102,20 @@ func (s *Subscribe) Filters() iter.Seq2[[]byte, Options] {
 	}
 }
 
-// Add adds a topic filter to a packet that will be written.
+// Add adds a topic filter to an outgoing packet.
 func (s *Subscribe) Add(filter string, o Options) {
 	s.filters = append(appendField(s.filters, filter), byte(o))
 }
 
-// AppendTo writes the packet.
+// AppendTo appends the encoded packet to dst.
 func (s *Subscribe) AppendTo(dst []byte, v Version) []byte {
 	return appendRequest(dst, TypeSubscribe, v, s.PacketID, &s.Properties, s.filters)
 }
 
-// Unsubscribe is an UNSUBSCRIBE.
+// Unsubscribe is an UNSUBSCRIBE packet (MQTT 5, section 3.10).
 type Unsubscribe Subscribe
 
-// Decode reads an UNSUBSCRIBE.
+// Decode decodes the body of an UNSUBSCRIBE. It returns an [*Error] if the body is invalid.
 func (u *Unsubscribe) Decode(v Version, body []byte) error {
 	c := fieldReader{b: body}
 	(*Subscribe)(u).decodeHead(&c, v, inUnsubscribe)
@@ -139,10 +139,10 @@ func (u *Unsubscribe) Filters() iter.Seq[[]byte] {
 	}
 }
 
-// Add adds a topic filter to a packet that will be written.
+// Add adds a topic filter to an outgoing packet.
 func (u *Unsubscribe) Add(filter string) { u.filters = appendField(u.filters, filter) }
 
-// AppendTo writes the packet.
+// AppendTo appends the encoded packet to dst.
 func (u *Unsubscribe) AppendTo(dst []byte, v Version) []byte {
 	return appendRequest(dst, TypeUnsubscribe, v, u.PacketID, &u.Properties, u.filters)
 }

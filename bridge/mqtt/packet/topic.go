@@ -2,11 +2,11 @@ package packet
 
 import "strings"
 
-// SharedPrefix starts the filter of a shared subscription.
+// SharedPrefix is the prefix of a shared subscription's filter.
 const SharedPrefix = "$share/"
 
-// ValidTopic reports whether s can be the topic name of a PUBLISH: not empty,
-// no wildcards.
+// ValidTopic reports whether s is a valid topic name for a PUBLISH: it must be nonempty and contain no
+// wildcards (MQTT 5, section 4.7).
 func ValidTopic[T string | []byte](s T) bool {
 	for i := range len(s) {
 		if s[i] == '+' || s[i] == '#' || s[i] == 0 {
@@ -16,8 +16,8 @@ func ValidTopic[T string | []byte](s T) bool {
 	return len(s) > 0 && len(s) <= StringBytesMax
 }
 
-// ValidFilter reports whether s can be a topic filter: + may only be a whole level, and # the whole
-// last level.
+// ValidFilter reports whether s is a valid topic filter: + must occupy an entire level, and # the entire last
+// level (MQTT 5, section 4.7.1).
 func ValidFilter(s string) bool {
 	if s == "" || len(s) > StringBytesMax || strings.IndexByte(s, 0) >= 0 {
 		return false
@@ -31,8 +31,8 @@ func ValidFilter(s string) bool {
 	return hash < 0 || hash == len(s)-1
 }
 
-// Match reports whether a valid filter matches topic. A wildcard at the start never matches a topic
-// that starts with $. Match allocates nothing.
+// Match reports whether a valid filter matches topic. A leading wildcard never matches a topic that starts
+// with $ (MQTT 5, section 4.7.2). Match does not allocate.
 func Match[T string | []byte](filter string, topic T) bool {
 	if len(topic) > 0 && topic[0] == '$' && (filter[0] == '+' || filter[0] == '#') {
 		return false

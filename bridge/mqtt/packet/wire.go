@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// parseVarint reads a variable byte integer. n is its size, or 0 if b does not have all of it. ok
-// is false if it has more than four bytes, or more than needed.
+// parseVarint parses a variable byte integer. n is its size, or 0 if b is too short. ok is false if the
+// encoding is longer than four bytes or is not minimal.
 func parseVarint(b []byte) (v uint32, n int, ok bool) {
 	for i := 0; i < len(b) && i < 4; i++ {
 		v |= uint32(b[i]&0x7f) << (7 * i)
@@ -30,17 +30,17 @@ func varintSize(v uint32) int {
 
 func appendUint16(dst []byte, v uint16) []byte { return binary.BigEndian.AppendUint16(dst, v) }
 
-// appendField writes a string or binary field. Callers check StringBytesMax. A longer field would
-// be cut, so that the next packets can still be read.
+// appendField appends a string or binary field. Callers must enforce StringBytesMax. A longer field is
+// truncated so that subsequent packets can still be parsed.
 func appendField[T string | []byte](dst []byte, s T) []byte {
 	s = s[:min(len(s), StringBytesMax)]
 	return append(appendUint16(dst, uint16(len(s))), s...)
 }
 
-// fieldReader reads fields from a packet's body. After an error all reads return zero, so a decoder
-// checks err only once.
+// fieldReader reads fields from a packet's body. After an error, all reads return zero values, so a decoder
+// only needs to check err once.
 type fieldReader struct {
-	b   []byte // not read yet
+	b   []byte // unread bytes
 	err error  // the first error
 }
 
@@ -54,7 +54,7 @@ func (f *fieldReader) fail(err error) {
 // take returns the next n bytes, or nil if there are fewer.
 func (f *fieldReader) take(n int) []byte {
 	if n > len(f.b) {
-		f.fail(malformed("the packet ends early"))
+		f.fail(malformed("the packet is truncated"))
 		return nil
 	}
 	b := f.b[:n:n]
@@ -86,7 +86,7 @@ func (f *fieldReader) uint32() uint32 {
 func (f *fieldReader) varint() uint32 {
 	v, n, ok := parseVarint(f.b)
 	if n == 0 || !ok {
-		f.fail(malformed("a varint is cut short or longer than needed"))
+		f.fail(malformed("a varint is truncated or longer than needed"))
 		return 0
 	}
 	f.b = f.b[n:]
@@ -104,7 +104,7 @@ func (f *fieldReader) packetID() uint16 {
 
 func (f *fieldReader) binary() []byte { return f.take(int(f.uint16())) }
 
-// text reads a UTF-8 string: well formed, no surrogates, no U+0000.
+// text reads a UTF-8 string, which must be well formed and contain no surrogates or U+0000.
 func (f *fieldReader) text() []byte {
 	s := f.binary()
 	if f.err == nil && !validText(s) {
@@ -114,10 +114,10 @@ func (f *fieldReader) text() []byte {
 	return s
 }
 
-// done returns the first error. Without one, it returns an error if bytes are left over.
+// done returns the first error, or an error if there are trailing bytes.
 func (f *fieldReader) done() error {
 	if f.err == nil && len(f.b) > 0 {
-		return malformed("bytes are left over after the packet's last field")
+		return malformed("trailing bytes after the packet's last field")
 	}
 	return f.err
 }

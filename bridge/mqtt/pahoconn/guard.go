@@ -19,29 +19,28 @@ import (
 )
 
 const (
-	// PacketBytesMax limits the PUBLISH packets that paho gets. The guard cuts off the end of a larger one.
+	// PacketBytesMax limits the size of the PUBLISH packets passed to paho. The guard truncates larger ones.
 	PacketBytesMax = metadata.LargeBatchBytesMax
 
-	guardBufferBytes = 16 << 10 // size of the read buffer, for many small packets
+	guardBufferBytes = 16 << 10 // size of the read buffer, which batches small packets
 	guardKeepBytes   = 64 << 10 // a larger packet buffer is not reused
 )
 
-// guard is the connection that paho reads and writes. It
-// checks each packet of the broker before paho gets it.
+// guard wraps the connection that paho uses. It validates each packet from the broker before paho sees it.
 type guard struct {
 	net.Conn
 	client *Client
 	in     *bufio.Reader
 
-	hasConnack bool   // paho has got CONNACK
+	hasConnack bool   // paho has received CONNACK
 	packet     []byte // the last packet from the broker
 	unread     []byte // the part of packet that paho has not read
-	length     int    // of the body of packet, as the broker has announced it
-	received   int    // bytes of the body; below length while packet is incomplete
+	length     int    // body length of packet, as announced by the broker
+	received   int    // body bytes received; less than length while packet is incomplete
 
-	hasPinged atomic.Bool // paho has sent PINGREQ, see readPacket
+	hasPinged atomic.Bool // paho has sent PINGREQ; see readPacket
 
-	readable context.Context // ends when a read fails
+	readable context.Context // canceled when a read fails
 	ended    context.CancelFunc
 }
 
@@ -51,7 +50,7 @@ func newGuard(nc net.Conn, c *Client) *guard {
 	return g
 }
 
-// Write writes one whole packet.
+// Write writes one complete packet.
 func (g *guard) Write(p []byte) (int, error) {
 	if len(p) > 0 && p[0] == packets.Pingreq<<4 {
 		g.hasPinged.Store(true)
@@ -76,7 +75,7 @@ func (g *guard) Close() error {
 	return g.Conn.Close()
 }
 
-// Read returns bytes of checked packets.
+// Read returns the bytes of validated packets.
 func (g *guard) Read(p []byte) (int, error) {
 	if len(g.unread) == 0 {
 		if err := g.readPacket(); err != nil {
@@ -90,8 +89,9 @@ func (g *guard) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// readPacket reads the next packet and checks it. On a slow link, PINGRESP may wait behind a large packet for minutes, and paho
-// would close the connection. So if a part of a packet arrives after a PINGREQ, paho gets a PINGRESP first.
+// readPacket reads and validates the next packet. On a slow link, PINGRESP can be stuck behind a large packet
+// for minutes, which would make paho close the connection. So if part of a packet arrives after a PINGREQ,
+// readPacket gives paho a synthetic PINGRESP first.
 func (g *guard) readPacket() error {
 	if g.received == g.length {
 		if err := g.readHeader(); err != nil {
@@ -122,7 +122,7 @@ func (g *guard) readPacket() error {
 	return g.accept(g.packet[0], body)
 }
 
-// readHeader reads the fixed header of a packet, and makes room for its body.
+// readHeader reads a packet's fixed header and allocates space for its body.
 func (g *guard) readHeader() error {
 	first, err := g.in.ReadByte()
 	if err != nil {
@@ -133,7 +133,7 @@ func (g *guard) readHeader() error {
 		return err
 	}
 	if !g.hasConnack && (first != packets.Connack<<4 || length != 2) {
-		return fmt.Errorf("%w: the first packet is no CONNACK of MQTT 3.1.1", client.ErrProtocol)
+		return fmt.Errorf("%w: the first packet is not an MQTT 3.1.1 CONNACK", client.ErrProtocol)
 	}
 	size := min(length, PacketBytesMax)
 	if length > packet.RemainingLengthMax || size < length && first>>4 != packets.Publish {
@@ -148,7 +148,7 @@ func (g *guard) readHeader() error {
 	return nil
 }
 
-// accept checks a complete packet, and passes it to paho.
+// accept validates a complete packet and passes it to paho.
 func (g *guard) accept(first byte, body []byte) error {
 	if !g.isValid(first, body) {
 		return fmt.Errorf("%w: unexpected or malformed packet, type %d, flags %#x, %d bytes", client.ErrProtocol, first>>4, first&0x0f, g.length)
@@ -169,7 +169,7 @@ func (g *guard) accept(first byte, body []byte) error {
 // isValid reports whether a packet is valid and expected.
 func (g *guard) isValid(first byte, body []byte) bool {
 	if first>>4 == packets.Publish {
-		return new(packet.Publish).Decode(packet.V311, first&0x07, body) == nil // the flags without DUP, which may always be set
+		return new(packet.Publish).Decode(packet.V311, first&0x07, body) == nil // ignore DUP, which may always be set
 	}
 	switch first {
 	case packets.Connack << 4: // paho treats unknown return codes as success
@@ -186,8 +186,8 @@ func (g *guard) isValid(first byte, body []byte) bool {
 	return false
 }
 
-// checkSuback accepts one SUBACK for each SUBSCRIBE, with a return code for each filter. With others, paho
-// has a data race or panics.
+// checkSuback accepts exactly one SUBACK per SUBSCRIBE, with one return code per filter. Anything else causes
+// a data race or a panic in paho.
 func (g *guard) checkSuback(body []byte) bool {
 	codes := int(g.client.subscribed.Swap(0))
 	if codes == 0 || len(body) != 2+codes {

@@ -1,13 +1,13 @@
-// Package pahoconn connects paho, the MQTT client library, to a broker. [Dial] returns a paho client with one
-// connection. It changes this behaviour of paho:
+// Package pahoconn connects the paho MQTT client library to a broker. [Dial] returns a paho client with a
+// single connection, and changes paho's behavior as follows:
 //
-//   - A dial can't be cancelled. Here it ends with its context.
-//   - Paho reconnects by itself. Here the caller does, with a new client.
+//   - Paho cannot cancel a dial. Here it is canceled with its context.
+//   - Paho reconnects automatically. Here the caller reconnects, using a new client.
 //   - Paho keeps a copy of every message. Here it does not.
-//   - Paho trusts the broker: a packet can make it allocate 256 MiB, or panic (paho.mqtt.golang #758, open in v1.5.1).
-//     Here a guard checks all packets first.
+//   - Paho trusts the broker, so a packet can make it allocate 256 MiB or panic (paho.mqtt.golang #758, open
+//     as of v1.5.1). Here a guard validates every packet first.
 //
-// Paho knows only MQTT 3.1.1. Package client speaks MQTT 5.
+// Paho supports only MQTT 3.1.1. For MQTT 5, see package client.
 package pahoconn
 
 import (
@@ -24,16 +24,17 @@ import (
 	"cistern/bridge/mqtt/client"
 )
 
-// Config has the settings of a connection to a broker.
+// Config configures a connection to a broker.
 type Config struct {
 	client.Config
 	Bridge       bool          // use client.V311Bridge
-	CloseTimeout time.Duration // for the broker to close the connection after DISCONNECT
+	CloseTimeout time.Duration // how long to wait for the broker to close the connection after DISCONNECT
 
-	// Subscribed is called when a SUBACK arrives, before paho gets the messages behind it. It may be nil.
+	// Subscribed is called when a SUBACK arrives, before paho receives the messages that follow it. It may be
+	// nil.
 	Subscribed func(now time.Time)
-	// Lost is called with the reason when a connection that the broker had accepted has ended.
-	// It may be called again; only the first reason is correct.
+	// Lost is called with the reason when an established connection is lost. It may be called more than once,
+	// in which case only the first reason is accurate.
 	Lost func(error)
 }
 
@@ -46,13 +47,13 @@ type Client struct {
 	guard  atomic.Pointer[guard] // nil before the dial
 	clean  atomic.Bool           // guard.Close waits until the broker closes the connection
 
-	connectErr atomic.Pointer[error] // the first failure before isAccepted; paho reports it less exactly
+	connectErr atomic.Pointer[error] // the first failure before isAccepted is set; more precise than paho's own error
 	isAccepted atomic.Bool           // the broker has accepted the connection
-	subscribed atomic.Int32          // number of return codes in the next SUBACK, 0 if none is expected
+	subscribed atomic.Int32          // number of return codes expected in the next SUBACK, or 0 if none is due
 }
 
-// Dial connects to the broker. setOptions sets paho's other options. ctx may end after Dial has returned. The errors are those of
-// client.Config.Connect.
+// Dial connects to the broker. setOptions is called to set any other paho options. Canceling ctx after Dial
+// has returned does not affect the connection. Dial returns the same errors as [client.Config.Connect].
 func Dial(ctx context.Context, config Config, setOptions func(*mqtt.ClientOptions)) (*Client, error) {
 	level := uint(4)
 	if config.Bridge {
@@ -62,7 +63,7 @@ func Dial(ctx context.Context, config Config, setOptions func(*mqtt.ClientOption
 	options := mqtt.NewClientOptions().
 		AddBroker("tcp://" + config.Address).
 		SetCustomOpenConnectionFn(func(*url.URL, mqtt.ClientOptions) (net.Conn, error) { return c.dial(ctx) }).
-		SetProtocolVersion(level). // without it, paho tries MQTT 3.1 after a refusal
+		SetProtocolVersion(level). // otherwise paho retries with MQTT 3.1 after a rejection
 		SetClientID(config.ClientID).
 		SetUsername(config.User).
 		SetPassword(config.Password).
@@ -72,7 +73,7 @@ func Dial(ctx context.Context, config Config, setOptions func(*mqtt.ClientOption
 		SetConnectTimeout(config.Timeout)
 	setOptions(options)
 	c.Client = mqtt.NewClient(options)
-	stop := context.AfterFunc(ctx, c.closeSocket) // ends the wait for CONNACK
+	stop := context.AfterFunc(ctx, c.closeSocket) // interrupts the wait for CONNACK
 	defer stop()
 	token := c.Connect().(*mqtt.ConnectToken)
 	<-token.Done()
@@ -99,7 +100,7 @@ func (c *Client) dial(ctx context.Context) (net.Conn, error) {
 	return g, nil
 }
 
-// lost reports the reason for the end of the connection.
+// lost reports why the connection was lost.
 func (c *Client) lost(err error) {
 	if !c.isAccepted.Load() {
 		c.connectErr.CompareAndSwap(nil, &err)
@@ -108,15 +109,15 @@ func (c *Client) lost(err error) {
 	c.config.Lost(client.ExplainHangUp(err, c.config.ClientID))
 }
 
-// SubscribeMultiple sends SUBSCRIBE. It must not be called again before SUBACK.
+// SubscribeMultiple sends SUBSCRIBE. It must not be called again until the SUBACK has arrived.
 func (c *Client) SubscribeMultiple(filters map[string]byte, handler mqtt.MessageHandler) mqtt.Token {
 	c.subscribed.Store(int32(len(filters)))
 	return c.Client.SubscribeMultiple(filters, handler)
 }
 
-// Close closes the connection, and waits for paho's goroutines. If clean is set, it sends DISCONNECT, and
-// waits until the broker has closed the connection. So the broker reads all acknowledgements before a new
-// connection with the same client id.
+// Close closes the connection and waits for paho's goroutines to exit. If clean is set, it sends DISCONNECT
+// and waits for the broker to close the connection, which ensures that the broker has read all
+// acknowledgments before the same client ID connects again.
 func (c *Client) Close(clean bool) {
 	c.clean.Store(clean)
 	if !clean {
@@ -133,9 +134,9 @@ func (c *Client) closeSocket() {
 	}
 }
 
-// noStore is a paho store that stores nothing. Paho would keep a copy of
-// each unacknowledged message there, to send it again. Cistern does not need
-// this: the broker keeps incoming messages, and the log has outgoing ones.
+// noStore is a paho store that stores nothing. Paho normally keeps a copy of each unacknowledged message for
+// retransmission. Cistern does not need that, because the broker holds incoming messages and the log holds
+// outgoing ones.
 type noStore struct{}
 
 func (noStore) Open()                             {}

@@ -45,7 +45,7 @@ func TestDialEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// mustFail checks that Dial returns an error. The timeout is too long to be the reason.
+// mustFail checks that Dial returns an error. The timeout is set too high to be the cause.
 func mustFail(t *testing.T, ctx context.Context, dial func(context.Context, string, string) (net.Conn, error)) {
 	t.Helper()
 	config := Config{Config: client.Config{Address: "broker:1883", ClientID: "test", Dial: dial, Timeout: time.Hour}, Lost: func(error) {}}
@@ -54,7 +54,7 @@ func mustFail(t *testing.T, ctx context.Context, dial func(context.Context, stri
 	}
 }
 
-// bytesConn is a connection on which the broker has sent these bytes.
+// bytesConn is a connection on which the broker has sent the given bytes.
 type bytesConn struct {
 	net.Conn
 	*bytes.Reader

@@ -14,19 +14,20 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A frame is its length in four bytes, big-endian, followed by a wireMessage in msgpack.
+// wireMessage is the body of a frame. A frame consists of a four-byte big-endian length, followed by a
+// wireMessage in MessagePack.
 type wireMessage struct {
 	Stream      string `msgpack:"s"`
 	Partition   int32  `msgpack:"p"`
 	Before      int64  `msgpack:"o"`
 	MayBeStored bool   `msgpack:"d,omitempty"`
 	Client      string `msgpack:"c,omitempty"`
-	Time        int64  `msgpack:"t"` // in ms since 1970
+	Time        int64  `msgpack:"t"` // Unix milliseconds
 	ClockUnset  bool   `msgpack:"u,omitempty"`
 	Publish     []byte `msgpack:"m"` // an MQTT 5 PUBLISH at QoS 0
 }
 
-// maxFrameBytes fits the largest message that a gateway accepts.
+// maxFrameBytes is large enough for the largest message that a gateway accepts.
 const maxFrameBytes = metadata.LargeBatchBytesMax + 4<<10
 
 var errMalformed = errors.New("malformed frame")
@@ -37,12 +38,12 @@ func encodeFrame(u record.Unstored) []byte {
 	body, err := msgpack.Marshal(&wireMessage{Stream: u.Partition.Stream, Partition: u.Partition.Partition, Before: u.Before,
 		MayBeStored: u.MayBeStored, Client: m.Client, Time: m.Time.UnixMilli(), ClockUnset: m.ClockUnset, Publish: p.AppendTo(nil, packet.V5)})
 	if err != nil {
-		panic(err) // it has only strings and numbers
+		panic(err) // cannot happen: it contains only strings and numbers
 	}
 	return append(binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(body)), uint32(len(body))), body...)
 }
 
-// readFrame returns the next message. The error is errMalformed, or that of in.
+// readFrame returns the next message. It returns errMalformed or an error from in.
 func readFrame(in io.Reader) (record.Unstored, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(in, length[:]); err != nil {
@@ -79,7 +80,7 @@ func decodeBody(body []byte) (u record.Unstored, err error) {
 	m := &record.Message{Topic: string(p.Topic), Client: w.Client, Payload: p.Payload, Retain: p.Retain, Properties: p.Properties,
 		Time: time.UnixMilli(w.Time), ClockUnset: w.ClockUnset, Size: record.Overhead + len(w.Publish)}
 	if !record.IsTopic(m.Topic) {
-		return u, fmt.Errorf("%q is not a topic", m.Topic)
+		return u, fmt.Errorf("%q is not a valid topic", m.Topic)
 	}
 	m.SetExpires()
 	id := metadata.PartitionID{Stream: w.Stream, Partition: w.Partition}

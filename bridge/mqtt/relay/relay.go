@@ -1,8 +1,10 @@
-// Package relay passes MQTT messages that could not be stored to the other gateways of a site. Subscribers normally get
-// messages from replicated logs. When the disk is full, this is the only way to those at other gateways.
+// Package relay forwards MQTT messages that could not be stored to the other gateways of a site. Subscribers
+// normally receive messages from the replicated logs. When the disk is full, the relay is the only way to
+// reach subscribers on other gateways.
 //
-// Delivery is at-most-once, like QoS 0, and ordered for each pair of gateways. Each gateway has a queue and a connection of its
-// own, so a slow or dead one delays no other. There are no connections while all messages are stored.
+// Delivery is at-most-once, like QoS 0, and ordered per pair of gateways. Each peer has its own queue and
+// connection, so a slow or dead peer does not delay the others. No connections are open as long as all
+// messages can be stored.
 package relay
 
 import (
@@ -24,24 +26,24 @@ import (
 	"cistern/gossip/transport"
 )
 
-// Protocol is the name of this protocol at the site port.
+// Protocol is the name of this protocol on the site port.
 const Protocol = "cistern-relay"
 
 const (
-	maxQueueBytes = 4 << 20         // of the frames for one gateway; the last one may exceed it
-	maxQueueAge   = 5 * time.Second // a command that arrives later does more harm than a missing one
-	idleTimeout   = time.Minute     // after which a connection is closed
+	maxQueueBytes = 4 << 20         // queued frames per peer; the last frame may exceed the limit
+	maxQueueAge   = 5 * time.Second // a command that arrives later than this does more harm than a lost one
+	idleTimeout   = time.Minute     // idle connections are closed after this long
 	redialPause   = time.Second
-	slowestLink   = 64 << 10 // bytes per second, for the timeout of a write
+	slowestLink   = 64 << 10 // bytes per second; used to compute the write timeout
 )
 
-// Config of a Relay. All fields are required.
+// Config configures a Relay. All fields are required.
 type Config struct {
-	// Peers returns the other gateways that are alive.
+	// Peers returns the other live gateways.
 	Peers func() []metadata.Member
 	// Dial opens a connection to a site port.
 	Dial func(ctx context.Context, addr, protocol string) (net.Conn, error)
-	// Deliver gets the messages of other gateways. It must not block.
+	// Deliver is called with each message from another gateway. It must not block.
 	Deliver func(record.Unstored)
 	Dropped *metrics.Counter // counts messages that could not be sent to a gateway
 	Logger  *slog.Logger
@@ -54,11 +56,11 @@ type Relay struct {
 	running sync.WaitGroup
 
 	mu     sync.Mutex
-	ctx    context.Context // of Run; nil before it
+	ctx    context.Context // Run's context; nil until Run is called
 	queues map[metadata.NodeID]*queue
 }
 
-// queue has the frames for one gateway. Relay.mu guards it.
+// queue holds the frames for one gateway. It is guarded by Relay.mu.
 type queue struct {
 	to     metadata.Member
 	frames []frame
@@ -71,12 +73,13 @@ type frame struct {
 	at    time.Time
 }
 
-// New returns a Relay. It sends and receives while Run runs.
+// New returns a Relay. It sends and receives only while Run is running.
 func New(cfg Config) *Relay {
 	return &Relay{cfg: cfg, limiter: retry.NewLogLimiter(cfg.Logger), queues: map[metadata.NodeID]*queue{}}
 }
 
-// Run receives messages on ln, which must only accept gateways of the site. It returns nil when ctx ends, or the error of ln.
+// Run receives messages on ln, which must accept connections only from gateways of the site. It returns nil
+// when ctx is canceled, or the error from ln.Accept.
 func (r *Relay) Run(ctx context.Context, ln net.Listener) error {
 	running, cancel := context.WithCancel(ctx)
 	context.AfterFunc(running, func() { ln.Close() })
@@ -85,7 +88,7 @@ func (r *Relay) Run(ctx context.Context, ln net.Listener) error {
 	r.mu.Unlock()
 	defer func() {
 		r.mu.Lock()
-		cancel() // under the lock, so that Send starts no sender during the Wait
+		cancel() // under the lock, so that Send cannot start a sender during Wait
 		r.mu.Unlock()
 		r.running.Wait()
 	}()
@@ -108,7 +111,7 @@ func (r *Relay) receive(ctx context.Context, conn net.Conn) {
 	for {
 		u, err := readFrame(in)
 		if errors.Is(err, errMalformed) {
-			r.limiter.Warn("mqtt: a gateway relays messages that can't be read", "gateway", transport.PeerName(conn), "error", err)
+			r.limiter.Warn("mqtt: received a malformed relay message from a gateway", "gateway", transport.PeerName(conn), "error", err)
 		}
 		if err != nil {
 			return
@@ -143,7 +146,7 @@ func (r *Relay) Send(all []record.Unstored) {
 	}
 }
 
-// queueFor returns the queue of a gateway, and starts its sender if it is new. mu is held.
+// queueFor returns a gateway's queue, creating it and starting its sender if necessary. r.mu must be held.
 func (r *Relay) queueFor(to metadata.Member) *queue {
 	q := r.queues[to.ID]
 	if q == nil {
@@ -156,7 +159,7 @@ func (r *Relay) queueFor(to metadata.Member) *queue {
 	return q
 }
 
-// send writes the frames of a queue until it has been empty for idleTimeout.
+// send writes a queue's frames until the queue has been empty for idleTimeout.
 func (r *Relay) send(ctx context.Context, q *queue) {
 	var l link
 	defer l.close()
@@ -168,13 +171,14 @@ func (r *Relay) send(ctx context.Context, q *queue) {
 		if err := r.write(ctx, &l, to, frames); err != nil {
 			l.close()
 			r.cfg.Dropped.Add(len(frames))
-			r.limiter.Warn("mqtt: subscribers at another gateway miss messages while the disk is full", "gateway", to.Name, "error", err)
+			r.limiter.Warn("mqtt: subscribers on another gateway are missing messages while the disk is full", "gateway", to.Name, "error", err)
 			_ = retry.Sleep(ctx, redialPause)
 		}
 	}
 }
 
-// awaitFrames reports whether a queue may have frames. Otherwise it removes the queue.
+// awaitFrames waits until the queue may have frames. If it stays idle or ctx is canceled, awaitFrames removes
+// the queue and returns false.
 func (r *Relay) awaitFrames(ctx context.Context, q *queue) bool {
 	select {
 	case <-q.added:
@@ -191,7 +195,7 @@ func (r *Relay) awaitFrames(ctx context.Context, q *queue) bool {
 	return false
 }
 
-// take empties a queue, and returns the frames that are not too old.
+// take empties a queue and returns the frames that are not too old.
 func (r *Relay) take(q *queue) (to metadata.Member, frames [][]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -206,10 +210,10 @@ func (r *Relay) take(q *queue) (to metadata.Member, frames [][]byte) {
 	return q.to, frames
 }
 
-// link is the connection to one gateway. The zero value has none.
+// link is the connection to one gateway. The zero value is not connected.
 type link struct {
 	conn   net.Conn
-	closed chan struct{} // closed when conn has ended
+	closed chan struct{} // closed once conn has been closed or has failed
 }
 
 func (l *link) close() {
@@ -228,7 +232,7 @@ func (r *Relay) write(ctx context.Context, l *link, to metadata.Member, frames [
 		}
 		closed := make(chan struct{})
 		*l = link{conn, closed}
-		r.running.Go(func() { // without a reader, the first write after a restart of the other gateway would vanish
+		r.running.Go(func() { // without a reader, the first write after the peer restarts would be silently lost
 			defer context.AfterFunc(ctx, func() { conn.Close() })()
 			_, _ = io.Copy(io.Discard, conn)
 			close(closed)

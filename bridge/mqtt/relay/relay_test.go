@@ -22,7 +22,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// gateway is a Relay on a site port.
+// gateway is a Relay listening on a site port.
 type gateway struct {
 	*Relay
 	got  chan record.Unstored
@@ -61,7 +61,7 @@ func numbered(n int, size int) []record.Unstored {
 	return []record.Unstored{{Message: &record.Message{Topic: fmt.Sprint(n), Payload: make([]byte, size)}}}
 }
 
-// Messages arrive in order, although another gateway does not respond. The queue for that one is bounded.
+// Messages arrive in order even though another gateway is unresponsive, and that gateway's queue is bounded.
 func TestSilentGatewayDelaysNoOther(t *testing.T) {
 	key, err := sitekey.Generate()
 	await.NoError(t, err)
@@ -80,7 +80,7 @@ func TestSilentGatewayDelaysNoOther(t *testing.T) {
 		}
 	}
 	if got := sender.cfg.Dropped.Get(); got < 10 {
-		t.Errorf("%d messages for the silent gateway count as dropped, want those beyond twice its queue", got)
+		t.Errorf("%d messages dropped for the unresponsive gateway, want all beyond twice its queue size", got)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestFrame(t *testing.T) {
 	if again := encodeFrame(got); !bytes.Equal(again, frame) || got.Message.Topic != m.Topic {
 		t.Errorf("got %+v with %+v, want %+v with %+v", got, got.Message, want, m)
 	}
-	for name, bad := range map[string][]byte{"too long": {0xff, 0xff, 0xff, 0xff}, "no msgpack": {0, 0, 0, 1, 0xc1}, "no PUBLISH": {0, 0, 0, 1, 0x80}} {
+	for name, bad := range map[string][]byte{"too long": {0xff, 0xff, 0xff, 0xff}, "not msgpack": {0, 0, 0, 1, 0xc1}, "no PUBLISH": {0, 0, 0, 1, 0x80}} {
 		if _, err := readFrame(bytes.NewReader(bad)); !errors.Is(err, errMalformed) {
 			t.Errorf("%s: got %v, want errMalformed", name, err)
 		}

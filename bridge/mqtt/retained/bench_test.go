@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// BenchmarkCollect measures the time for each record of a log, without and with the retain flag. On
-// a core with 2 GHz it is 0.3 µs and 3.4 µs.
+// BenchmarkCollect measures the time per log record, without and with the retain flag. On a 2 GHz core it is
+// 0.3 µs and 3.4 µs, respectively.
 func BenchmarkCollect(b *testing.B) {
 	for _, retain := range []bool{false, true} {
 		b.Run(fmt.Sprint("retain=", retain), func(b *testing.B) {

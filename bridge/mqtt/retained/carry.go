@@ -12,15 +12,16 @@ import (
 	"cistern/segstore/table"
 )
 
-// carriedMax is the highest offset of a carried message. Its record is in no log of the site, so all records are newer.
-const carriedMax = -2 // restart and Seed use -1
+// carriedMax is the highest offset of a migrated message. Its record is not in any of the site's logs, so
+// every record is newer.
+const carriedMax = -2 // reset and Seed use -1
 
 func (v value) isCarried() bool {
 	p, _ := v.header()
 	return p.kind != 0 && p.offset <= carriedMax
 }
 
-// Choose implements table.Config.Choose: a carried message never replaces another value.
+// Choose implements table.Config.Choose. It ensures that a migrated message never replaces another value.
 func Choose(key string, old, new []byte) table.Choice {
 	if len(old) > 0 && !isPosition(key) && value(new).isCarried() && !bytes.Equal(old, new) {
 		return table.Keep
@@ -28,8 +29,9 @@ func Choose(key string, old, new []byte) table.Choice {
 	return table.Replace
 }
 
-// Export returns all retained messages by their topics, for Import at another site. It is for a gateway on its own, before
-// Run and before its logs are set aside.
+// Export returns all retained messages, keyed by topic, for Import at another site. It must be called on a
+// standalone gateway, before Run and before the gateway's logs are orphaned. Errors come from reading the
+// logs.
 func (i *Index) Export() (map[string][]byte, error) {
 	all := map[string]value{}
 	for topic, v := range i.c.Table.Range("") {
@@ -53,7 +55,7 @@ func (i *Index) Export() (map[string][]byte, error) {
 	carried := map[string][]byte{}
 	for topic, v := range all {
 		if m := i.load(topic, v); m != nil {
-			// The offset identifies a message in the cache of large ones, so it differs for each.
+			// The cache of large messages is keyed by offset, so each message needs a distinct one.
 			sum := sha256.Sum256(append([]byte(topic), v...))
 			m.Offset = carriedMax - int64(binary.BigEndian.Uint64(sum[:])>>2)
 			carried[topic] = encode(m, whole)
@@ -62,14 +64,14 @@ func (i *Index) Export() (map[string][]byte, error) {
 	return carried, nil
 }
 
-// Import adds the messages of Export to the table, for the topics that have none. It counts those without room as refused.
-// After an error it may be called again.
+// Import adds the messages from Export to the table, skipping topics that already have one. Messages that do
+// not fit are counted as rejected. Errors come from writing to the table, and Import may be retried.
 func (i *Index) Import(ctx context.Context, messages map[string][]byte) error {
 	size := 0
 	for topic, v := range i.c.Table.Range("") {
 		size += table.SizeOf(topic, v)
 	}
-	writes := [][]table.Change{nil} // the small messages together
+	writes := [][]table.Change{nil} // writes[0] batches all small messages
 	for _, topic := range slices.Sorted(maps.Keys(messages)) {
 		c := table.Change{Key: topic, Value: messages[topic]}
 		if _, isStored := i.c.Table.Get(topic); isStored || topic == "" || !value(c.Value).isCarried() {
@@ -87,7 +89,7 @@ func (i *Index) Import(ctx context.Context, messages map[string][]byte) error {
 		}
 	}
 	for _, changes := range slices.DeleteFunc(writes, func(w []table.Change) bool { return w == nil }) {
-		i.c.Table.PutAll(ctx, changes) // not putAll, which deletes the value of a topic without room
+		i.c.Table.PutAll(ctx, changes) // not putAll, which would delete a topic's value if there is no space
 		for _, c := range changes {
 			if hasNoRoom(c.Err) {
 				i.refuseCarried(c.Key)
@@ -102,5 +104,5 @@ func (i *Index) Import(ctx context.Context, messages map[string][]byte) error {
 func (i *Index) refuseCarried(topic string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.refuse(topic, "it is from before this gateway joined the site, and there is no room for it")
+	i.refuse(topic, "it was published before this gateway joined the site, and there is no space for it")
 }

@@ -9,8 +9,9 @@ import (
 	"cistern/segstore/table"
 )
 
-// A gateway's messages go to its site: those in its table, and those that are only in its logs. They replace none of the site,
-// and all of the site replace them, also with an earlier time and in another partition.
+// A gateway's messages migrate to its new site, both those in its table and those that are only in its logs.
+// They never replace the site's messages, and any message of the site replaces them, even one with an earlier
+// timestamp in another partition.
 func TestCarry(t *testing.T) {
 	var carried map[string][]byte
 	large := strings.Repeat("x", 2*smallBytesMax)
@@ -41,17 +42,18 @@ func TestCarry(t *testing.T) {
 		s.publish(2, "later", "site")
 		s.publish(0, "deleted later", "")
 		want := map[string]string{"table": "own", "log": large, "in table": "site", "in log": "site", "later": "site"}
-		for range 2 { // before and after an update of the table
+		for range 2 { // before and after a table update
 			if got := g.retained("#"); !maps.Equal(got, want) {
 				t.Errorf("got %.10v, want %.10v", got, want)
 			}
 			time.Sleep(2 * updateInterval)
 		}
-		// The table of a gateway that has just joined is behind, so Import may write a topic that the site has.
+		// The table of a gateway that has just joined is behind, so Import may write a topic that the site
+		// already has.
 		newer, _ := g.table.Get("later")
 		own := carried["later"]
 		if Choose("later", newer, own) != table.Keep || Choose("later", own, newer) != table.Replace || Choose("later", own, own) != table.Replace {
-			t.Error("Choose lets a carried message replace a newer one, or keeps it for ever")
+			t.Error("Choose lets a migrated message replace a newer one, or keeps it forever")
 		}
 	})
 }

@@ -13,13 +13,14 @@ import (
 	"cistern/segstore/table"
 )
 
-// A replica that was away during a burst begins its log at the leader's start, without the leader's rescued messages. If it is
-// elected before the table has them, it has to skip their records. It writes the end of that gap to the table, ahead of its
-// position. The gateways that have rescued messages from the gap then write them, instead of taking them for covered.
+// A replica that was offline during a burst starts its log at the leader's start offset, without the leader's
+// rescued messages. If it is elected before those messages reach the table, it has to skip their records. It
+// then writes the end of that gap to the table, ahead of its position. Gateways that hold rescued messages
+// from the gap see this and write them, instead of assuming that the table covers them.
 
-const fillPause = time.Minute // after an error of fillGap
+const fillPause = time.Minute // delay after fillGap fails
 
-// gapKey returns the table's key for the end of a partition's last gap.
+// gapKey returns the table key that stores the end of a partition's most recent gap.
 func gapKey(p metadata.PartitionID) string { return positionKey(p) + "/gap" }
 
 func gapChange(p metadata.PartitionID, end int64) table.Change {
@@ -34,7 +35,7 @@ func (i *Index) gapEnd(p metadata.PartitionID) int64 {
 	return 0
 }
 
-// findGap returns the end of the records that an update from an offset has to skip, or 0 if there are none.
+// findGap returns the end of the records that an update starting at from has to skip, or 0 if there are none.
 func (i *Index) findGap(log *segstore.Log, from int64) int64 {
 	if _, isKnown := i.position(log.Partition()); !isKnown {
 		from = 0
@@ -45,10 +46,11 @@ func (i *Index) findGap(log *segstore.Log, from int64) int64 {
 	return 0
 }
 
-// mayFill reports whether the range may have messages from a gap that fillGaps has not checked yet.
+// mayFill reports whether the range may contain messages from a gap that fillGaps has not checked yet.
 func (r rescuedRange) mayFill(gapEnd int64) bool { return max(r.from, r.checkedGap) < gapEnd }
 
-// fillGaps writes the rescued messages that a leader has skipped. After an error it pauses, since each attempt reads the log.
+// fillGaps writes the rescued messages that a leader has skipped. It backs off after an error, since each
+// attempt reads the log.
 func (i *Index) fillGaps(ctx context.Context) {
 	if time.Now().Before(i.fillRetryAt) {
 		return
@@ -58,7 +60,7 @@ func (i *Index) fillGaps(ctx context.Context) {
 		position := i.committedPosition(p)
 		end := i.gapEnd(p)
 		isDue := r.mayFill(end) && position >= end
-		if !isDue || r.log.HighWatermark() < position { // the replica here is catching up
+		if !isDue || r.log.HighWatermark() < position { // the local replica is still catching up
 			continue
 		}
 		switch err := i.fillGap(ctx, r, position); {
@@ -67,13 +69,14 @@ func (i *Index) fillGaps(ctx context.Context) {
 			i.tidyRescued()
 		case ctx.Err() == nil:
 			i.fillRetryAt = time.Now().Add(fillPause)
-			i.c.Logger.Warn("mqtt: retained messages that a leader has skipped can't be restored yet", incident.TaskFailed.Attr(),
+			i.c.Logger.Warn("mqtt: retained messages that a leader skipped can't be restored yet", incident.TaskFailed.Attr(),
 				"partition", p.String(), "error", err)
 		}
 	}
 }
 
-// fillGap writes the messages of a range below position that the table lacks, unless a later record has replaced or deleted them.
+// fillGap writes the range's messages below position that are missing from the table, unless a later record
+// has replaced or deleted them.
 func (i *Index) fillGap(ctx context.Context, r rescuedRange, position int64) error {
 	p, lacking := r.log.Partition(), map[string]value{}
 	i.rescued.addTo(lacking, p, r.from, position)
@@ -86,13 +89,14 @@ func (i *Index) fillGap(ctx context.Context, r rescuedRange, position int64) err
 		maps.DeleteFunc(lacking, func(topic string, v value) bool { return later[topic] != nil && later[topic].isNewer(v) })
 		next = after
 	}
-	// Without all later records, a deleted message could come back. The leader has reported the loss.
+	// Unless all later records are available, a deleted message could reappear. The leader has already
+	// reported the loss.
 	if hasLaterRecords := !r.hasGap && r.log.StartOffset() <= r.to; !hasLaterRecords || len(lacking) == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
-	return i.putMessages(ctx, lacking, positionChange(p, r.from)) // the leader reads newer records again: see Order in doc.go
+	return i.putMessages(ctx, lacking, positionChange(p, r.from)) // makes the leader reread the newer records; see Ordering in doc.go
 }
 
 func (r *rescued) allRanges() []rescuedRange {

@@ -28,21 +28,23 @@ import (
 	"cistern/segstore/table"
 )
 
-// Limits of retained messages.
+// Limits on retained messages.
 const (
-	TableBytesMax = 16 << 20                    // size of the table: topics, payloads, and about 100 bytes for each
-	ValueBytesMax = metadata.LargeBatchBytesMax // of one message in the table: each record fits
+	TableBytesMax = 16 << 20                    // size of the table: topics, payloads, and about 100 bytes of overhead per message
+	ValueBytesMax = metadata.LargeBatchBytesMax // size of one message in the table; large enough for any record
 
-	// Messages may fill the table up to messagesBytesMax. The rest is for positions, and for leaders that write at once.
+	// Messages may fill the table up to messagesBytesMax. The rest is headroom for positions and for leaders
+	// that write concurrently.
 	messagesBytesMax = TableBytesMax / 32 * 31
-	// Of a message above smallBytesMax, the table keeps the place of its record if there is no room for more.
+	// If a message larger than smallBytesMax does not fit, the table keeps only the location of its record.
 	smallBytesMax = 64 << 10
 
-	recentBytesMax  = 8 << 20 // size of recent
-	recentInlineMax = 4 << 10 // larger payloads are not in recent: they are read from the log when they are delivered
+	recentBytesMax  = 8 << 20 // size of the recent set
+	recentInlineMax = 4 << 10 // larger payloads are left out of the recent set and read from the log on delivery
 )
 
-// Table has the latest value of each key, on all gateways of the site. table.Table implements it.
+// Table holds the latest value of each key, replicated to all gateways of the site. It is implemented by
+// table.Table.
 type Table interface {
 	Get(key string) (value []byte, ok bool)
 	Range(prefix string) iter.Seq2[string, []byte]
@@ -50,55 +52,57 @@ type Table interface {
 	IsCommitted() bool
 }
 
-// Config of an Index.
+// Config configures an Index.
 type Config struct {
 	Table Table
-	Logs  func(metadata.PartitionID) (fanout.Log, error) // of all partitions
+	Logs  func(metadata.PartitionID) (fanout.Log, error) // opens the log of any partition
 
-	// RescueDir is the directory for the messages of Rescue; if it is empty, they are only in memory. It needs Store.
+	// RescueDir is the directory in which Rescue saves messages. If it is empty, they are kept only in
+	// memory. It requires Store.
 	RescueDir string
 
 	// Only Run uses these.
 	Store *segstore.Store                 // the logs on this gateway
 	Leads func(metadata.PartitionID) bool // reports whether this gateway leads a partition; nil if it leads all
-	// IsSplit reports whether the messages of a topic may be in several streams; nil if they never are.
+	// IsSplit reports whether a topic's messages may be spread over several streams. It is nil if they never
+	// are.
 	IsSplit func(topic string) bool
 
-	Report  func(quota.Shortage) // nil if shortages are only counted
-	Metrics *metrics.Set         // nil for a new set
-	Logger  *slog.Logger         // nil for slog.Default()
+	Report  func(quota.Shortage) // if nil, shortages are only counted
+	Metrics *metrics.Set         // defaults to a new set
+	Logger  *slog.Logger         // defaults to slog.Default()
 }
 
-// Index has the retained messages of all topics. It implements fanout.Retained.
+// Index holds the retained messages of all topics. It implements fanout.Retained.
 type Index struct {
 	c       Config
 	limiter *retry.LogLimiter
-	refused *metrics.Counter // messages that are not retained, since the table is full
-	missed  *metrics.Counter // messages that a new subscriber did not get; fanout.Config.Missed is the same counter
+	refused *metrics.Counter // messages that were not retained because the table is full
+	missed  *metrics.Counter // messages that a new subscriber missed; the same counter as fanout.Config.Missed
 
-	kept    chan struct{} // gets a value after Keep
+	kept    chan struct{} // signaled when an unstored message is added
 	rescued rescued
 
 	mu     sync.Mutex
 	recent map[string]value // by topic: messages and deletions that the table may not have yet
-	topics []string         // of recent, sorted
-	bytes  int              // size of recent
-	limit  quota.Limit      // of recent
+	topics []string         // sorted keys of recent
+	bytes  int              // total size of recent
+	limit  quota.Limit      // limits recent
 
-	problem   string // the last message without room
+	problem   string // describes the last message that did not fit
 	problemAt time.Time
 
 	catchUpMu sync.Mutex
-	caughtUp  map[metadata.PartitionID]int64 // the next offsets that CatchUp has to read
+	caughtUp  map[metadata.PartitionID]int64 // the next offset for CatchUp to read in each partition
 
 	// Only Run uses these.
-	led  map[metadata.PartitionID]*progress // of the partitions that this gateway leads
+	led  map[metadata.PartitionID]*progress // progress in the partitions that this gateway leads
 	ends map[expiring]time.Time             // when these messages expire
 
 	fillRetryAt time.Time // see fillGaps
 }
 
-// New returns an Index with the messages of the table and of Config.RescueDir.
+// New returns an Index that holds the messages in the table and in Config.RescueDir.
 func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
@@ -107,7 +111,7 @@ func New(c Config) *Index {
 		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, unsaved: map[string]value{},
 			ranges: map[metadata.PartitionID]rescuedRange{}, files: rescueFiles{dir: c.RescueDir}},
 		limit:   quota.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
-		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained, since there are too many."),
+		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained because there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}
 	if c.RescueDir != "" {
 		i.loadRescued()
@@ -115,8 +119,8 @@ func New(c Config) *Index {
 	return i
 }
 
-// positionKey returns the table's key for the position of a partition. It begins with a zero byte,
-// which topics don't have.
+// positionKey returns the table key for a partition's position. It starts with a zero byte, which topics
+// cannot contain.
 func positionKey(p metadata.PartitionID) string {
 	return "\x00" + p.Stream + "/" + strconv.Itoa(int(p.Partition))
 }
@@ -129,8 +133,8 @@ func (i *Index) From(p metadata.PartitionID) int64 {
 	return from
 }
 
-// position returns the offset up to which the table has the retained messages of a partition. If
-// the table has no position yet, isKnown is false, and the log has to be read from offset on.
+// position returns the offset up to which the table covers a partition's retained messages. If the table has
+// no position yet, isKnown is false, and the log must be read starting at offset.
 func (i *Index) position(p metadata.PartitionID) (offset int64, isKnown bool) {
 	if v, ok := i.c.Table.Get(positionKey(p)); ok && len(v) == 8 {
 		return int64(binary.BigEndian.Uint64(v)), true
@@ -143,7 +147,8 @@ func (i *Index) position(p metadata.PartitionID) (offset int64, isKnown bool) {
 	return 0, false
 }
 
-// committedPosition returns the offset below which the table has the messages of a partition for good, or -1 if that is not known.
+// committedPosition returns the offset below which a partition's messages are committed to the table, or -1
+// if that is not known.
 func (i *Index) committedPosition(p metadata.PartitionID) int64 {
 	if !i.c.Table.IsCommitted() {
 		return -1
@@ -175,13 +180,14 @@ func (i *Index) Observe(m *record.Message) {
 	if !v.isNewer(old) {
 		return
 	}
-	if kind == whole && i.bytes+i.growth(m.Topic, v) > recentBytesMax { // no room for the payload
+	if kind == whole && i.bytes+i.growth(m.Topic, v) > recentBytesMax { // no space for the payload
 		v = encode(m, inLog)
 	}
 	i.putRecent(m, v)
 }
 
-// growth returns by how many bytes recent grows with a new value for a topic. The mutex is held.
+// growth returns the number of bytes by which storing v for topic would grow the recent set. i.mu must be
+// held.
 func (i *Index) growth(topic string, v value) int {
 	if old, isKnown := i.recent[topic]; isKnown {
 		return len(v) - len(old)
@@ -189,7 +195,8 @@ func (i *Index) growth(topic string, v value) int {
 	return entryBytes + len(topic) + len(v)
 }
 
-// putRecent stores the value of m in recent, unless its topic is new and there is no room. The mutex is held.
+// putRecent stores the value of m in the recent set, unless its topic is new and there is no space. i.mu must
+// be held.
 func (i *Index) putRecent(m *record.Message, v value) {
 	size := i.growth(m.Topic, v)
 	if _, isKnown := i.recent[m.Topic]; !isKnown {
@@ -204,35 +211,37 @@ func (i *Index) putRecent(m *record.Message, v value) {
 	i.bytes += size
 }
 
-// entryBytes is the memory for a topic in recent, in addition to its text.
+// entryBytes is the memory overhead per topic in the recent set.
 const entryBytes = 100
 
-// refuse counts a message that can't be retained. The mutex is held.
+// refuse counts and reports a message that cannot be retained. i.mu must be held.
 func (i *Index) refuse(topic, why string) {
 	i.refused.Inc()
-	i.noteProblem(topic, "is not retained: "+why)
+	i.noteProblem(topic, "was not retained: "+why)
 }
 
-// noteProblem keeps a message without room for Problem, and logs at most one in a minute. The mutex is held.
+// noteProblem records a message that did not fit, for Problem to report, and logs at most one per minute.
+// i.mu must be held.
 func (i *Index) noteProblem(topic, text string) {
-	i.problem, i.problemAt = fmt.Sprintf("the message of %.200q %s", topic, text), time.Now()
-	i.limiter.Log("no room", slog.LevelWarn, "mqtt: "+i.problem, "refused", i.refused.Get())
+	i.problem, i.problemAt = fmt.Sprintf("the message on topic %.200q %s", topic, text), time.Now()
+	i.limiter.Log("no space", slog.LevelWarn, "mqtt: "+i.problem, "rejected", i.refused.Get())
 }
 
-// problemShown is how long Problem returns a message. Devices may publish their retained messages rarely.
+// problemShown is how long Problem keeps reporting a message. It is long because devices may publish retained
+// messages infrequently.
 const problemShown = 24 * time.Hour
 
-// Problem names the last message for which there was no room, or returns "".
+// Problem describes the last message that did not fit, or returns "" if there is none.
 func (i *Index) Problem() string {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.problem == "" || time.Since(i.problemAt) >= problemShown {
 		return ""
 	}
-	return fmt.Sprintf("%s (not retained since the start: %d)", i.problem, i.refused.Get())
+	return fmt.Sprintf("%s (not retained since startup: %d)", i.problem, i.refused.Get())
 }
 
-// prune removes the messages from memory that the table has.
+// prune removes from memory the messages that the table now covers.
 func (i *Index) prune() {
 	i.tidyRescued()
 	i.removeRecentIf(func(_ string, v value) bool { return i.isCovered(v) })
@@ -250,8 +259,8 @@ func (i *Index) removeRecentIf(isObsolete func(topic string, v value) bool) {
 	})
 }
 
-// isCovered reports whether the table includes the record of a recent message. Then only the value
-// in the table counts.
+// isCovered reports whether the table covers the record of a recent message, in which case the table's value
+// is authoritative.
 func (i *Index) isCovered(v value) bool {
 	if v == nil {
 		return true
@@ -267,9 +276,9 @@ func (i *Index) latest(topic string) value {
 	recent := i.recent[topic]
 	i.mu.Unlock()
 	if rescued := i.rescued.get(topic); recent == nil || rescued != nil && !recent.isNewer(rescued) {
-		recent = rescued // of the same record, recent may have only the place
+		recent = rescued // for the same record, the recent value may hold only its location
 	}
-	isCovered := i.isCovered(recent) // this has to be before Table.Get
+	isCovered := i.isCovered(recent) // must come before Table.Get
 	stored, _ := i.c.Table.Get(topic)
 	if isCovered || !recent.isNewer(stored) {
 		return stored
@@ -277,11 +286,11 @@ func (i *Index) latest(topic string) value {
 	return recent
 }
 
-// Get implements fanout.Retained. If the message is in a log that can't be read now, it returns
-// nil, and counts the message as missed. So the subscriber's other messages do not wait for it.
+// Get implements fanout.Retained. If the message is in a log that is currently unavailable, Get returns nil
+// and counts the message as missed, so that it does not hold up the subscriber's other messages.
 func (i *Index) Get(topic string) *record.Message { return i.load(topic, i.latest(topic)) }
 
-// load returns the message of a value, as Get does.
+// load returns the message for a value, with the same behavior as Get.
 func (i *Index) load(topic string, v value) (m *record.Message) {
 	switch p, _ := v.header(); p.kind {
 	case whole:
@@ -310,7 +319,7 @@ func (i *Index) Match(filter string) (topics []string) {
 		}
 		return topics
 	}
-	topics = append(i.matchRecent(prefix, filter), i.rescued.match(filter)...) // first: an update may move a topic to the table meanwhile
+	topics = append(i.matchRecent(prefix, filter), i.rescued.match(filter)...) // before the table, since an update may move a topic there concurrently
 	slices.Sort(topics)
 	topics = slices.Compact(topics)
 	recent := topics
@@ -322,7 +331,7 @@ func (i *Index) Match(filter string) (topics []string) {
 	return topics
 }
 
-// matchRecent returns the topics of recent that begin with prefix and match filter, sorted.
+// matchRecent returns the sorted topics in the recent set that start with prefix and match filter.
 func (i *Index) matchRecent(prefix, filter string) (topics []string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -338,14 +347,14 @@ func (i *Index) matchRecent(prefix, filter string) (topics []string) {
 	return topics
 }
 
-// fixedPart returns the text with which all topics begin that match filter. isTopic is true if
-// filter has no wildcards.
+// fixedPart returns the prefix shared by all topics that match filter. isTopic is true if filter has no
+// wildcards.
 func fixedPart(filter string) (prefix string, isTopic bool) {
 	i := strings.IndexAny(filter, "+#")
 	if i < 0 {
 		return filter, true
 	}
-	if filter[i] == '#' { // a/# matches a, too
+	if filter[i] == '#' { // a/# also matches a
 		return strings.TrimSuffix(filter[:i], "/"), false
 	}
 	return filter[:i], false

@@ -7,8 +7,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// CatchUp reads the retained messages that were committed to a partition since its last call. Without it, Get and Match are only up to
-// date while the gateway has subscribers. It returns an error if the log can't be read now.
+// CatchUp reads the retained messages that have been committed to a partition since the previous call.
+// Without it, Get and Match are up to date only while the gateway has subscribers. Errors come from opening
+// or reading the log.
 func (i *Index) CatchUp(p metadata.PartitionID) error {
 	log, err := i.c.Logs(p)
 	if err != nil {

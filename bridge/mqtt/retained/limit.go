@@ -10,16 +10,17 @@ import (
 	"cistern/segstore/table"
 )
 
-const noRoom = "there is no room for it, and its user or address has the most"
+const noRoom = "there is no space for it, and its user or address is the largest consumer"
 
-// Classes of a holder's messages. The higher class gives way first, and in a class the newest message.
+// Eviction classes for a principal's messages. The highest class is evicted first and, within a class, the
+// newest message.
 const (
 	rankKnown = iota << 60
-	rankNew   // of a topic that had no retained message
-	rankLarge // it loses least, since its record is still in the log
+	rankNew   // the topic had no retained message before
+	rankLarge // loses the least, since its record is still in the log
 )
 
-// claim returns the claim of a topic's message.
+// claim returns the quota claim for a topic's message.
 func (v value) claim(topic string, size int, class int64, end func()) quota.Claim {
 	p, _ := v.header()
 	_, holder, _ := v.sender()
@@ -29,8 +30,8 @@ func (v value) claim(topic string, size int, class int64, end func()) quota.Clai
 	return quota.Claim{Holder: holder, Name: topic, Size: int64(size), Rank: class + p.time, End: end}
 }
 
-// makeRoom returns the changes that free room in the table for new messages. If some of these have to give way themselves,
-// it removes them from found.
+// makeRoom returns the changes that free enough space in the table for the new messages in found. New
+// messages that are themselves evicted are removed from found.
 func (i *Index) makeRoom(found map[string]value) (changes []table.Change) {
 	all := func(yield func(string, value) bool) {
 		for topic, v := range i.c.Table.Range("") {
@@ -66,8 +67,8 @@ func (i *Index) makeRoom(found map[string]value) (changes []table.Change) {
 	return changes
 }
 
-// giveWay returns the change of the table for a message without room. A large message ends with its record. A small one is
-// not retained.
+// giveWay returns the table change that evicts a message. A large message remains available for as long as
+// its record does. A small one is no longer retained.
 func (i *Index) giveWay(topic string, v value, why string) table.Change {
 	if len(v) > smallBytesMax {
 		i.noteInLog(topic)
@@ -79,7 +80,8 @@ func (i *Index) giveWay(topic string, v value, why string) table.Change {
 	return table.Change{Key: topic}
 }
 
-// admitRecent reports whether recent gets room for the message of a new topic. The mutex is held.
+// admitRecent reports whether space can be made in the recent set for a message on a new topic. i.mu must be
+// held.
 func (i *Index) admitRecent(m *record.Message, size int) bool {
 	claims := func(yield func(quota.Claim) bool) {
 		for topic, v := range i.recent {
@@ -95,7 +97,7 @@ func (i *Index) admitRecent(m *record.Message, size int) bool {
 	return true
 }
 
-// removeRecent removes a message from recent, but not from topics. The mutex is held.
+// removeRecent removes a message from i.recent, but not from i.topics. i.mu must be held.
 func (i *Index) removeRecent(topic string) {
 	i.bytes -= entryBytes + len(topic) + len(i.recent[topic])
 	delete(i.recent, topic)

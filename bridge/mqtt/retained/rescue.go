@@ -13,37 +13,39 @@ import (
 	"cistern/segstore/table"
 )
 
-// rescued has the retained messages whose records retention has deleted, until the table has them. It is usually empty.
+// rescued holds the retained messages whose records have been deleted by retention, until they reach the
+// table. It is usually empty.
 type rescued struct {
-	added chan struct{} // gets a value after Rescue
+	added chan struct{} // signaled by Rescue
 
 	mu     sync.Mutex
 	values map[string]value // by topic
-	bytes  int              // their size, as the table counts it; at most TableBytesMax
+	bytes  int              // total size, as the table counts it; at most TableBytesMax
 	ranges map[metadata.PartitionID]rescuedRange
 
-	// What the files lack.
+	// Changes that have not been written to the files yet.
 	unsaved      map[string]value // a subset of values
-	isChanged    bool             // values or ranges
-	needsRewrite bool             // the files have obsolete values, or the last write has failed
+	isChanged    bool             // values or ranges have changed
+	needsRewrite bool             // the files contain obsolete values, or the last write failed
 
-	saving sync.Mutex // is held while messages are added or removed, until the files have the change
+	saving sync.Mutex // held while adding or removing messages, until the change is in the files
 	files  rescueFiles
 }
 
 // rescuedRange is a range of deleted records that Rescue has read.
 type rescuedRange struct {
-	log      *segstore.Log // a stream that is created again has new logs
+	log      *segstore.Log // distinguishes a re-created stream, which has new logs
 	from, to int64
-	hasGap   bool // some of them could not be read
+	hasGap   bool // some of the records could not be read
 
 	checkedGap int64 // see fillGaps
 }
 
-// Rescue copies the retained messages below start from a log to memory and to Config.RescueDir, unless the table has them. Pass it
-// to [segstore.Store.BeforeFree]: with a nearly full disk or a short retention, a burst can push records out of the log before the
-// next update. If this gateway leads the partition, Run then writes the messages to the table at once. Messages beyond
-// TableBytesMax are not retained: see [Index.Problem].
+// Rescue copies a log's retained messages below start to memory and to Config.RescueDir, unless the table
+// already has them. Register it with [segstore.Store.BeforeFree]: when the disk is nearly full or retention
+// is short, a burst can push records out of the log before the next update. If this gateway leads the
+// partition, Run then writes the messages to the table immediately. Messages in excess of TableBytesMax are
+// not retained; see [Index.Problem].
 func (i *Index) Rescue(log *segstore.Log, start int64) {
 	p := log.Partition()
 	if metadata.IsReserved(p.Stream) {
@@ -65,13 +67,13 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	}
 	for r.to < start {
 		found, next, err := i.collect(p, log, r.to, start)
-		if err != nil || next == r.to { // the log is unreadable, or was truncated meanwhile
+		if err != nil || next == r.to { // the log is unreadable or was truncated concurrently
 			break // the next update reports the gap
 		}
 		for topic, v := range found {
 			if !i.rescued.put(topic, v) {
 				i.mu.Lock()
-				i.refuse(topic, "there was no room for it, and retention has deleted its record")
+				i.refuse(topic, "there was no space for it, and retention has deleted its record")
 				i.mu.Unlock()
 			}
 		}
@@ -81,8 +83,9 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	i.saveRescued()
 }
 
-// coveredForSure returns the offset below which a log needs no rescue. After a start, the table's last update may not be committed.
-// That update is about the newest records, so the days of records that may have expired meanwhile are not read.
+// coveredForSure returns the offset below which a log needs no rescue. Just after startup, the table's last
+// update may not be committed. That update concerns only the newest records, so there is no need to read the
+// days' worth of records that may have expired in the meantime.
 func (i *Index) coveredForSure(log *segstore.Log) int64 {
 	if i.c.Table.IsCommitted() {
 		return i.From(log.Partition())
@@ -90,7 +93,7 @@ func (i *Index) coveredForSure(log *segstore.Log) int64 {
 	return min(i.From(log.Partition()), log.TailOffset(TableBytesMax))
 }
 
-// tidyRescued removes what the table covers from memory and from the files.
+// tidyRescued removes the messages that the table covers from memory and from the files.
 func (i *Index) tidyRescued() {
 	i.rescued.saving.Lock()
 	defer i.rescued.saving.Unlock()
@@ -98,15 +101,15 @@ func (i *Index) tidyRescued() {
 	i.saveRescued()
 }
 
-// pruneRescued removes the ranges and messages that the table covers, and those of logs that were orphaned or removed.
-// rescued.saving is held.
+// pruneRescued removes the ranges and messages that the table covers, as well as those of orphaned or removed
+// logs. rescued.saving must be held.
 func (i *Index) pruneRescued() {
 	r := &i.rescued
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	keepFrom := map[metadata.PartitionID]int64{}
 	for p, one := range r.ranges {
-		position := i.committedPosition(p) // before the gap, which is written first
+		position := i.committedPosition(p) // read before the gap, because the gap is written first
 		if one.mayFill(i.gapEnd(p)) {
 			position = -1
 		}
@@ -128,10 +131,12 @@ func (i *Index) pruneRescued() {
 	}
 }
 
-// inMemoryKey is an entry of the store's state. It has a value while there are rescued messages that no file has.
+// inMemoryKey is the key of a state entry in the store. It is set while some rescued messages are not saved
+// in any file.
 const inMemoryKey = "retained/in-memory"
 
-// saveRescued brings the files up to date. After an error, it tries again with the next change. rescued.saving is held.
+// saveRescued brings the files up to date. After an error, it retries on the next change. rescued.saving must
+// be held.
 func (i *Index) saveRescued() {
 	r := &i.rescued
 	f, isComplete := r.takeChanges()
@@ -151,14 +156,15 @@ func (i *Index) saveRescued() {
 	switch isInMemory, wasInMemory := err != nil && len(f.Values) > 0, len(state.Get(inMemoryKey)) > 0; {
 	case isInMemory && !wasInMemory:
 		state.Put(inMemoryKey, []byte{1})
-		i.c.Logger.Warn("mqtt: retained messages are only in memory until the table has them: retention deletes their records, and no copy can be written",
+		i.c.Logger.Warn("mqtt: retained messages are held only in memory until they reach the table: retention is deleting their records, and no copy can be written",
 			incident.TaskFailed.Attr(), "error", err)
 	case wasInMemory && !isInMemory:
 		state.Put(inMemoryKey, nil)
 	}
 }
 
-// takeChanges returns the next file, or nil if nothing has changed. If isComplete is true, it replaces the others. saving is held.
+// takeChanges returns the next file to write, or nil if nothing has changed. If isComplete is true, the file
+// replaces all others. r.saving must be held.
 func (r *rescued) takeChanges() (f *rescueFile, isComplete bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -166,7 +172,8 @@ func (r *rescued) takeChanges() (f *rescueFile, isComplete bool) {
 		return nil, false
 	}
 	f = &rescueFile{Values: r.unsaved}
-	// Replaced values stay in the files, so these are rewritten when they have twice the necessary size.
+	// Superseded values stay in the files, so the files are rewritten once they reach twice the necessary
+	// size.
 	if isComplete = r.needsRewrite || r.files.bytes >= 2*r.bytes; isComplete {
 		f.Values = maps.Clone(r.values)
 	}
@@ -177,7 +184,7 @@ func (r *rescued) takeChanges() (f *rescueFile, isComplete bool) {
 	return f, isComplete
 }
 
-// loadRescued reads the files of the last run. It changes none.
+// loadRescued reads the files left by the previous run, without modifying them.
 func (i *Index) loadRescued() {
 	r := &i.rescued
 	err := r.files.read(func(f *rescueFile) {
@@ -186,7 +193,8 @@ func (i *Index) loadRescued() {
 		}
 		clear(r.ranges)
 		for _, s := range f.Ranges {
-			// The gateway may have stopped before retention has deleted the records. Then they are rescued again.
+			// The gateway may have stopped before retention deleted the records, in which case they will be
+			// rescued again.
 			if log := i.c.Store.Log(s.Partition); log != nil && log.Number() == s.Log {
 				r.ranges[s.Partition] = rescuedRange{log: log, from: s.From, to: min(s.To, log.StartOffset()), hasGap: s.HasGap}
 			}
@@ -207,7 +215,7 @@ func (i *Index) loadRescued() {
 	r.isChanged, r.needsRewrite = true, true
 }
 
-// put stores a value unless there is a newer one. It returns false if there is no room.
+// put stores a value unless a newer one exists. It returns false if there is no space.
 func (r *rescued) put(topic string, v value) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -237,7 +245,7 @@ func (r *rescued) match(filter string) []string {
 	return slices.DeleteFunc(slices.Collect(maps.Keys(r.values)), func(topic string) bool { return !packet.Match(filter, topic) })
 }
 
-// addTo adds the messages from a range of a partition to found, unless that has newer ones.
+// addTo adds the messages in an offset range of a partition to found, unless found already holds newer ones.
 func (r *rescued) addTo(found map[string]value, p metadata.PartitionID, from, to int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -250,7 +258,7 @@ func (r *rescued) addTo(found map[string]value, p metadata.PartitionID, from, to
 	}
 }
 
-// rangeOf returns the last range of a log. It is empty if there is none.
+// rangeOf returns the last rescued range of a log, which is empty if there is none.
 func (r *rescued) rangeOf(log *segstore.Log) rescuedRange {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -267,7 +275,7 @@ func (r *rescued) setRange(last rescuedRange) {
 	retry.Wake(r.added)
 }
 
-// covers reports whether Rescue has read the records of a partition from one offset up to another.
+// covers reports whether Rescue has read all of a partition's records in the range [from, to).
 func (r *rescued) covers(p metadata.PartitionID, from, to int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -275,7 +283,7 @@ func (r *rescued) covers(p metadata.PartitionID, from, to int64) bool {
 	return !last.hasGap && last.from <= from && to <= last.to
 }
 
-// endsAfter reports whether Rescue has read records of a partition at or behind an offset.
+// endsAfter reports whether Rescue has read any of a partition's records at or after offset.
 func (r *rescued) endsAfter(p metadata.PartitionID, offset int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -20,15 +20,17 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// rescueFiles is the directory with the rescued messages. The files are numbered, and never change. Each has all ranges, and
-// either all values or those that were added since the previous file. A file is a rescueFile in MessagePack, followed by its CRC-32.
+// rescueFiles is the directory that holds the rescued messages. The files are numbered and immutable. Each
+// contains all ranges, and either all values or just those added since the previous file. A file consists of
+// a rescueFile in MessagePack, followed by its CRC-32.
 //
-// They are not in the journal, since they are written while it waits for room.
+// The messages are not stored in the journal, because they are written while the journal is waiting for free
+// space.
 type rescueFiles struct {
 	dir   string
 	names []string // oldest first
 	last  uint64   // number of the newest file
-	bytes int      // their size on disk
+	bytes int      // total size on disk
 }
 
 // rescueFile is the content of one file.
@@ -38,7 +40,7 @@ type rescueFile struct {
 	Values map[string]value // by topic
 }
 
-// savedRange is a rescuedRange in a file.
+// savedRange is the on-disk form of a rescuedRange.
 type savedRange struct {
 	Partition metadata.PartitionID
 	Log       uint32 // see segstore.Log.Number
@@ -46,7 +48,7 @@ type savedRange struct {
 	HasGap    bool
 }
 
-// read calls fn with each file, oldest first. It skips the files that can't be read, and returns their errors.
+// read calls fn for each file, oldest first. It skips unreadable files and returns their errors.
 func (d *rescueFiles) read(fn func(*rescueFile)) error {
 	entries, err := os.ReadDir(d.dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -59,7 +61,7 @@ func (d *rescueFiles) read(fn func(*rescueFile)) error {
 			continue
 		}
 		d.names, d.last = append(d.names, e.Name()), max(d.last, number)
-		if digits != e.Name() { // a power cut has left a temporary file of package atomicfile
+		if digits != e.Name() { // a temporary file that package atomicfile left behind in a power failure
 			continue
 		}
 		f, readErr := readRescueFile(filepath.Join(d.dir, e.Name()))
@@ -77,7 +79,7 @@ func readRescueFile(path string) (*rescueFile, error) {
 	}
 	end := len(b) - crc32.Size
 	if end < 0 || crc32.ChecksumIEEE(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
-		return nil, fmt.Errorf("%s is damaged: wrong checksum", path)
+		return nil, fmt.Errorf("%s is corrupt: checksum mismatch", path)
 	}
 	var f rescueFile
 	if err := msgpack.Unmarshal(b[:end], &f); err != nil {
@@ -86,7 +88,7 @@ func readRescueFile(path string) (*rescueFile, error) {
 	return &f, nil
 }
 
-// add writes the next file. It is durable on return.
+// add durably writes the next file.
 func (d *rescueFiles) add(f *rescueFile) error {
 	b, err := msgpack.Marshal(f)
 	if err != nil {
@@ -98,23 +100,25 @@ func (d *rescueFiles) add(f *rescueFile) error {
 			return err
 		}
 	}
-	// The table needs room for the same messages, in the journal and then in a pack. It must not lose it to their copy.
+	// The table needs space for the same messages, first in the journal and then in a packed file. This copy
+	// must not use up that space.
 	const copies = 3
 	if free, err := vfs.OS.Free(d.dir); err == nil && free < copies*int64(len(b)) {
 		return fmt.Errorf("the file system of %s has only %s free", d.dir, human.Bytes(free))
 	}
 	d.last++
 	name := fmt.Sprintf("%020d", d.last)
-	d.names = append(d.names, name) // it may exist after an error too
+	d.names = append(d.names, name) // the file may exist even if the write fails
 	d.bytes += len(b) + vfs.PageSize
 	return atomicfile.WriteBytes(filepath.Join(d.dir, name), b)
 }
 
-// replace writes a file with all values, unless there is nothing to save, and then removes the older files.
+// replace writes a file that contains all values, unless there is nothing to save, and then removes the older
+// files.
 func (d *rescueFiles) replace(f *rescueFile) error {
 	older, olderBytes := len(d.names), d.bytes
 	if len(f.Ranges) > 0 {
-		if err := d.add(f); err != nil && len(f.Values) > 0 { // ranges alone must not keep obsolete files on a full disk
+		if err := d.add(f); err != nil && len(f.Values) > 0 { // failing to write only ranges must not keep obsolete files on a full disk
 			return err
 		}
 	}

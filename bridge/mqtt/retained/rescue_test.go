@@ -20,7 +20,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// inSmallSite is inSite with a store that drops its oldest records after a few megabytes.
+// inSmallSite is like inSite, with a store that drops its oldest records after a few megabytes.
 func inSmallSite(t *testing.T, test func(t *testing.T, s *site)) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.close()
@@ -42,7 +42,8 @@ func noise(size int) string {
 	return string(b)
 }
 
-// displaceAll publishes pictures until the records of partition 0 are gone. No time passes, so no update is due meanwhile.
+// displaceAll publishes pictures until the records of partition 0 are gone. No time passes, so no update
+// becomes due.
 func (s *site) displaceAll() {
 	log := s.store.Log(metadata.PartitionID{Stream: "mqtt"})
 	for log.StartOffset() < log.EndOffset() {
@@ -51,18 +52,18 @@ func (s *site) displaceAll() {
 	synctest.Wait()
 }
 
-// A burst pushes records out of the log before the table has their retained messages.
+// A burst pushes records out of the log before their retained messages reach the table.
 func TestBurstDisplacesRecords(t *testing.T) {
 	want := map[string]string{"valve": "closed", "recipe": strings.Repeat("x", 2*recentInlineMax)}
 	burst := func(s *site, g *gateway) {
 		s.publish(0, "valve", "closed")
 		s.publish(0, "recipe", want["recipe"])
 		s.publish(0, "lamp", "")
-		g.retained("#") // recent now has only the place of the recipe
+		g.retained("#") // the recent set now holds only the recipe's location
 		s.displaceAll()
 	}
 	for name, run := range map[string]func(t *testing.T, s *site, a, b *gateway){
-		"the leader writes them at once": func(_ *testing.T, s *site, a, _ *gateway) { burst(s, a) },
+		"the leader writes them immediately": func(_ *testing.T, s *site, a, _ *gateway) { burst(s, a) },
 		"the table is unreachable for two bursts": func(t *testing.T, s *site, a, b *gateway) {
 			a.table.cut()
 			burst(s, a)
@@ -113,7 +114,7 @@ func TestBurstDisplacesRecords(t *testing.T) {
 						t.Errorf("the table has all messages, but there are still files: %v", files)
 					}
 					if lines := s.incidents(); len(lines) > 0 {
-						t.Errorf("nothing is lost, but the gateways report:\n%s", strings.Join(lines, "\n"))
+						t.Errorf("nothing was lost, but the gateways reported:\n%s", strings.Join(lines, "\n"))
 					}
 				})
 			})
@@ -121,7 +122,7 @@ func TestBurstDisplacesRecords(t *testing.T) {
 	}
 }
 
-// While the table is unreachable, as many messages are rescued as it can hold. Those beyond that are reported.
+// While the table is unreachable, as many messages are rescued as it can hold. The excess is reported.
 func TestManyRescuedMessages(t *testing.T) {
 	inSmallSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
@@ -141,12 +142,12 @@ func TestManyRescuedMessages(t *testing.T) {
 		}
 		publish(fitting, fitting+20)
 		if got := len(g.retained("#")); got+int(g.refused.Get()) != fitting+20 || g.Problem() == "" {
-			t.Errorf("of %d messages %d are retained and %d rejected, and the problem is %q", fitting+20, got, g.refused.Get(), g.Problem())
+			t.Errorf("of %d messages, %d are retained and %d rejected, and the problem is %q", fitting+20, got, g.refused.Get(), g.Problem())
 		}
 	})
 }
 
-// filesOf returns the paths of the files with a gateway's rescued messages.
+// filesOf returns the paths of the files that hold a gateway's rescued messages.
 func (s *site) filesOf(name string) []string {
 	files, _ := filepath.Glob(filepath.Join(s.dir, name, "*"))
 	return files
@@ -161,7 +162,8 @@ func (s *site) rescueValve(g *gateway) {
 	s.displaceAll()
 }
 
-// The files have a message before retention deletes its record, so a power cut at that moment loses nothing.
+// A message is written to the files before retention deletes its record, so a power failure at that moment
+// loses nothing.
 func TestPowerCutDuringRescue(t *testing.T) {
 	inSmallSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
@@ -183,7 +185,7 @@ func TestPowerCutDuringRescue(t *testing.T) {
 	})
 }
 
-// The table stays unreachable while the same topics are rescued again and again.
+// The table stays unreachable while the same topics are rescued repeatedly.
 func TestRescueFilesStaySmall(t *testing.T) {
 	inSmallSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
@@ -201,7 +203,7 @@ func TestRescueFilesStaySmall(t *testing.T) {
 				}
 			}
 			if size > 160_000 {
-				t.Errorf("the files have %d bytes, want at most twice the 60,000 of both topics and one more message", size)
+				t.Errorf("the files total %d bytes, want at most twice the 60,000 of both topics, plus one message", size)
 			}
 		}
 		g.stop()
@@ -213,7 +215,8 @@ func TestRescueFilesStaySmall(t *testing.T) {
 	})
 }
 
-// A gateway that was away during the burst is elected, and skips the records. The previous leader comes back with their messages.
+// A gateway that was offline during the burst is elected and skips the records. The previous leader then
+// returns with their messages.
 func TestPreviousLeaderFillsGap(t *testing.T) {
 	for name, age := range map[string]time.Duration{"before the first update": 0, "later": 2 * updateInterval} {
 		t.Run(name, func(t *testing.T) {
@@ -253,7 +256,7 @@ func TestPreviousLeaderFillsGap(t *testing.T) {
 	}
 }
 
-// A gateway that joins a site carries its rescued messages too.
+// A gateway that joins a site also migrates its rescued messages.
 func TestRescuedMessagesAreExported(t *testing.T) {
 	inSmallSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
@@ -266,7 +269,7 @@ func TestRescuedMessagesAreExported(t *testing.T) {
 	})
 }
 
-// The files belong to a log. Another one with the same name does not inherit their messages.
+// The files belong to a specific log. Another log with the same name does not inherit their messages.
 func TestRescuedMessagesOfOrphanedLog(t *testing.T) {
 	inSmallSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
@@ -291,7 +294,8 @@ func TestRescuedMessagesOfOrphanedLog(t *testing.T) {
 	})
 }
 
-// If a copy can't be written or read, and the table does not get its messages either, the gateway says so.
+// If a copy cannot be written or read, and its messages do not reach the table either, the gateway reports
+// the loss.
 func TestLostRescueIsReported(t *testing.T) {
 	for name, test := range map[string]struct {
 		before, after func(s *site) error
@@ -302,7 +306,7 @@ func TestLostRescueIsReported(t *testing.T) {
 			after:  func(s *site) error { return os.Remove(filepath.Join(s.dir, "a")) },
 			want:   "only in memory when the gateway stopped",
 		},
-		"changed byte": {
+		"corrupt byte": {
 			before: func(*site) error { return nil },
 			after: func(s *site) error {
 				b, err := os.ReadFile(s.filesOf("a")[0])
@@ -328,7 +332,7 @@ func TestLostRescueIsReported(t *testing.T) {
 				lines := strings.Join(s.incidents(), "\n")
 				for _, want := range []string{test.want, "their records can't be read"} {
 					if !strings.Contains(lines, want) {
-						t.Errorf("no incident has %q:\n%s", want, lines)
+						t.Errorf("no incident contains %q:\n%s", want, lines)
 					}
 				}
 			})
@@ -336,7 +340,8 @@ func TestLostRescueIsReported(t *testing.T) {
 	}
 }
 
-// After a restart, a gateway's table has an update that was never committed. It relies on neither its messages nor its position.
+// After a restart, a gateway's table contains an update that was never committed. The gateway trusts neither
+// its messages nor its position.
 func TestUncommittedUpdate(t *testing.T) {
 	inSmallSite(t, func(t *testing.T, s *site) {
 		a, b := s.start("a"), s.start("b")

@@ -32,7 +32,7 @@ func inSite(t *testing.T, test func(t *testing.T, s *site)) {
 	})
 }
 
-// inGateway is inSite with one gateway, which leads all partitions.
+// inGateway is like inSite, with a single gateway that leads all partitions.
 func inGateway(t *testing.T, test func(t *testing.T, s *site, g *gateway)) {
 	inSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
@@ -41,7 +41,7 @@ func inGateway(t *testing.T, test func(t *testing.T, s *site, g *gateway)) {
 	})
 }
 
-// expect checks the payloads that a subscription to # gets, by topic.
+// expect checks the payloads that a subscription to # receives, by topic.
 func (g *gateway) expect(t *testing.T, want map[string]string) {
 	t.Helper()
 	if got := g.retained("#"); !maps.Equal(got, want) {
@@ -49,8 +49,8 @@ func (g *gateway) expect(t *testing.T, want map[string]string) {
 	}
 }
 
-// Devices set the retain flag on all readings. The table gets one write for each topic in an
-// interval, and none for unchanged topics.
+// Devices set the retain flag on every reading. The table sees one write per topic per interval, and none for
+// unchanged topics.
 func TestFewWrites(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		time.Sleep(checkInterval / 2) // a check at the same instant as the messages would see only some of them
@@ -66,13 +66,14 @@ func TestFewWrites(t *testing.T) {
 		}
 		time.Sleep(3 * sweepInterval)
 		if writes, _, _ := s.counts(); writes > before+3 {
-			t.Errorf("%d writes while no messages came, want at most 3", writes-before)
+			t.Errorf("%d writes while idle, want at most 3", writes-before)
 		}
 		g.expect(t, map[string]string{"changes": "1199", "stays": "on"})
 	})
 }
 
-// A subscription begins while its partition can't be read, so it gets the old value from the table. The new one follows.
+// A subscription starts while its partition is unavailable, so it receives the old value from the table. The
+// new value follows later.
 func TestOutdatedMessageIsCorrected(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		s.publish(0, "valve", "open")
@@ -97,8 +98,8 @@ func TestOutdatedMessageIsCorrected(t *testing.T) {
 	})
 }
 
-// A gateway has many recent messages. While no position changes, it does not search the table for
-// all of them every second.
+// A gateway with many recent messages does not look them all up in the table every second while no position
+// changes.
 func TestIdle(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		time.Sleep(time.Second)
@@ -121,8 +122,8 @@ func TestIdle(t *testing.T) {
 	})
 }
 
-// After random messages, changes of the leader and faults, all gateways of a site have the same
-// retained messages as a map.
+// After random messages, leader changes and faults, every gateway of a site has the same retained messages as
+// a reference map.
 func TestModel(t *testing.T) {
 	seeds := uint64(8)
 	if testing.Short() {
@@ -159,7 +160,7 @@ func runModel(t *testing.T, s *site, rng *rand.Rand) {
 		switch kind := rng.IntN(20); {
 		case kind == 0 && cut == "":
 			s.lead(name)
-		case kind == 1 && cut == "": // the leader is disconnected, and another gateway leads
+		case kind == 1 && cut == "": // the leader is disconnected and another gateway takes over
 			cut = *s.leader.Load()
 			all[cut].table.cut()
 			time.Sleep(time.Duration(rng.IntN(2)) * updateInterval)
@@ -170,7 +171,7 @@ func runModel(t *testing.T, s *site, rng *rand.Rand) {
 		case kind == 2 && cut != "":
 			all[cut].table.heal(func(n int) int { return rng.IntN(n + 1) })
 			cut = ""
-			time.Sleep(2 * checkInterval) // for the leader to see late changes
+			time.Sleep(2 * checkInterval) // let the leader see late changes
 		case kind == 3 && name != cut:
 			all[name].stop()
 			all[name] = s.start(name)
@@ -178,7 +179,7 @@ func runModel(t *testing.T, s *site, rng *rand.Rand) {
 			time.Sleep(time.Duration(rng.Int64N(int64(updateInterval))))
 		case kind < 8:
 			if name != cut {
-				check(all[name], fmt.Sprintf("step %d, at %s", n, name))
+				check(all[name], fmt.Sprintf("step %d, on %s", n, name))
 			}
 		default:
 			topic := fmt.Sprintf("%d/%d", rng.IntN(3), rng.IntN(5))
@@ -195,11 +196,12 @@ func runModel(t *testing.T, s *site, rng *rand.Rand) {
 	}
 	time.Sleep(2 * updateInterval)
 	for name, g := range all {
-		check(g, "at the end, at "+name)
+		check(g, "at the end, on "+name)
 	}
 }
 
-// Routes by payload put the messages of one topic into several logs. The newest one counts, whichever log is read first.
+// Routing by payload spreads one topic's messages over several logs. The newest one wins, whichever log is
+// read first.
 func TestSplitTopic(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		for _, logs := range [][2]int32{{0, 1}, {1, 0}} {
@@ -218,7 +220,8 @@ func TestSplitTopic(t *testing.T) {
 	})
 }
 
-// An imported record neither sets, replaces nor deletes a retained message: not in recent, and not in the table.
+// An imported record never sets, replaces or deletes a retained message, either in the recent set or in the
+// table.
 func TestImportedRecords(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		s.publish(0, "oven", "20")
@@ -230,32 +233,32 @@ func TestImportedRecords(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for range 2 { // before and after the update of the table
+		for range 2 { // before and after the table update
 			g.expect(t, map[string]string{"oven": "20", "door": "closed"})
 			time.Sleep(2 * updateInterval)
 		}
 	})
 }
 
-// The table gets a topic while a subscription looks its topics up.
+// A topic moves to the table while a subscription is looking up its topics.
 func TestMatchDuringUpdate(t *testing.T) {
 	f := &fakeTable{s: &site{values: map[string][]byte{}}}
 	x, m := New(Config{Table: f}), &record.Message{Topic: "a/1", Payload: []byte("on")}
 	x.Observe(m)
 	f.afterRange = func(string) { f.PutAll(t.Context(), []table.Change{{Key: m.Topic, Value: encode(m, whole)}}) }
-	for range 2 { // the second time, both parts have it
+	for range 2 { // the second time, it is in both parts of the index
 		if got := x.Match("a/+"); len(got) != 1 {
-			t.Errorf("got the topics %q, want a/1", got)
+			t.Errorf("got topics %q, want a/1", got)
 		}
 	}
 }
 
-// A large message stays when retention has deleted its record.
+// A large message is still retained after retention has deleted its record.
 func TestLargeMessage(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		picture := strings.Repeat("x", 900_000)
 		s.publish(0, "camera", picture)
-		for range 2 { // before and after the update of the table
+		for range 2 { // before and after the table update
 			if got := g.retained("camera"); got["camera"] != picture {
 				t.Errorf("got %d bytes, want %d", len(got["camera"]), len(picture))
 			}
@@ -268,7 +271,8 @@ func TestLargeMessage(t *testing.T) {
 	})
 }
 
-// Large messages for which the table has no room end with their records. They are named before, and counted then.
+// Large messages that do not fit in the table last only as long as their records. They are reported in
+// advance, and counted when they are lost.
 func TestTooManyLargeMessages(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		picture := strings.Repeat("x", 900_000)
@@ -283,7 +287,7 @@ func TestTooManyLargeMessages(t *testing.T) {
 		}
 		s.expireRecords()
 		if got := g.retained("camera/+"); len(got) != fit || g.refused.Get() != 1 || !strings.Contains(g.Problem(), last) {
-			t.Errorf("got %d messages, %d refused, the problem %q; want %d, 1, %s", len(got), g.refused.Get(), g.Problem(), fit, last)
+			t.Errorf("got %d messages, %d rejected, problem %q; want %d, 1, %s", len(got), g.refused.Get(), g.Problem(), fit, last)
 		}
 		time.Sleep(problemShown)
 		if p := g.Problem(); p != "" {
@@ -296,7 +300,7 @@ func TestTooManyLargeMessages(t *testing.T) {
 func (s *site) expireRecords() {
 	log := s.store.Log(metadata.PartitionID{Stream: "mqtt"})
 	end := log.EndOffset()
-	for range 2 { // the segment with the last records has to be full
+	for range 2 { // the segment with the last records must be full
 		s.publish(1, "noise", strings.Repeat("x", 900_000), func(p *packet.Publish) { p.Retain = false })
 	}
 	c, _ := s.store.Stream("mqtt")
@@ -306,22 +310,23 @@ func (s *site) expireRecords() {
 	}
 	ctx, cancel := context.WithTimeout(s.t.Context(), 2*sweepInterval)
 	defer cancel()
-	_ = s.store.Run(ctx) // it returns when ctx ends
+	_ = s.store.Run(ctx) // returns when ctx is canceled
 	if start := log.StartOffset(); start < end {
-		s.t.Fatalf("the log begins at %d, want %d", start, end)
+		s.t.Fatalf("the log starts at %d, want %d", start, end)
 	}
 }
 
-// A large message is in a partition that can't be read now. It is counted as missed.
+// A large message in an unavailable partition is counted as missed.
 func TestLargeMessageIsMissed(t *testing.T) {
-	x := New(Config{Table: &fakeTable{s: &site{}}, Logs: func(metadata.PartitionID) (fanout.Log, error) { return nil, errors.New("out of reach") }})
+	x := New(Config{Table: &fakeTable{s: &site{}}, Logs: func(metadata.PartitionID) (fanout.Log, error) { return nil, errors.New("unreachable") }})
 	x.Observe(&record.Message{Topic: "camera", Payload: make([]byte, recentInlineMax+1)})
 	if m, missed := x.Get("camera"), x.missed.Get(); m != nil || missed != 1 {
 		t.Errorf("got message %v, %d missed, want none and 1", m, missed)
 	}
 }
 
-// A flood follows a retained message, before the table has its first position. The message is found all the same.
+// A retained message is followed by a flood before the table has its first position. The message is still
+// found.
 func TestFloodBeforeTheFirstUpdate(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.publish(0, "valve", "open")
@@ -334,7 +339,7 @@ func TestFloodBeforeTheFirstUpdate(t *testing.T) {
 	})
 }
 
-// A record whose topic is not a valid one has no retained message.
+// A record with an invalid topic does not produce a retained message.
 func TestInvalidTopic(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		for _, topic := range []string{"", "a/+", "a\xff", "a"} {
@@ -345,8 +350,8 @@ func TestInvalidTopic(t *testing.T) {
 	})
 }
 
-// When the table is full, a message of a new topic is not retained. When there is room again, the
-// next one is.
+// When the table is full, a message on a new topic is not retained. Once there is space again, the next one
+// is.
 func TestFullTable(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.max = 3 // the position and two topics
@@ -357,7 +362,7 @@ func TestFullTable(t *testing.T) {
 			time.Sleep(2 * updateInterval)
 		}
 		if got := g.retained("#"); len(got) != 2 || got["3"] != "" || g.refused.Get() != 1 {
-			t.Errorf("got %v, %d refused, want topics 1 and 2, 1 refused", got, g.refused.Get())
+			t.Errorf("got %v, %d rejected, want topics 1 and 2, 1 rejected", got, g.refused.Get())
 		}
 		s.publish(0, "1", "")
 		time.Sleep(2 * updateInterval)
@@ -367,8 +372,9 @@ func TestFullTable(t *testing.T) {
 	})
 }
 
-// One client publishes to ever new topics, until the table is full. The messages of 50 devices stay, both those from before and
-// the later ones. Its topics have nothing in common if it has a user of its own.
+// One client keeps publishing to new topics until the table is full. The messages of 50 devices survive,
+// whether they were published earlier or later. When the client has its own user, its topics have nothing in
+// common.
 func TestGreedyPublisher(t *testing.T) {
 	for name, test := range map[string]struct {
 		user, topic string
@@ -407,8 +413,8 @@ func TestGreedyPublisher(t *testing.T) {
 	}
 }
 
-// The messages that the table does not have yet take limited memory, even if the messages of known
-// topics grow. The payloads for which there is no room stay in the log.
+// Messages that have not reached the table use a bounded amount of memory, even if the messages on known
+// topics grow. Payloads that do not fit stay in the log.
 func TestRecentIsLimited(t *testing.T) {
 	x := New(Config{Table: &fakeTable{s: &site{}}, Logger: slog.New(slog.DiscardHandler)})
 	const topics = 4000
@@ -443,8 +449,7 @@ func TestExpiry(t *testing.T) {
 	})
 }
 
-// A message was published before the clock was set. It expires, but not before its interval has
-// passed.
+// A message that was published before the clock was set expires, but not before its interval has passed.
 func TestExpiryWithoutClock(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.isUnset = true
@@ -464,7 +469,7 @@ func TestExpiryWithoutClock(t *testing.T) {
 	})
 }
 
-// A value has all parts of its message. Reading a damaged value does not panic.
+// A value preserves every part of its message, and decoding a corrupt value does not panic.
 func TestValue(t *testing.T) {
 	m := &record.Message{Topic: "a/b", Client: "dev", Holder: quota.Holder{User: "press"}, Payload: []byte("x"), QoS: 2, Time: time.UnixMilli(1e12), Offset: 1 << 40,
 		Partition: metadata.PartitionID{Stream: "mqtt", Partition: 7}}
@@ -491,8 +496,8 @@ func TestValue(t *testing.T) {
 	}
 }
 
-// Messages of a former broker give way to all records, whether these are in the table or only in the log. If they replace, they
-// only give way to later records.
+// Messages seeded from a previous broker are superseded by any record, whether it is in the table or only in
+// the log. With replaces set, only later records supersede them.
 func TestSeed(t *testing.T) {
 	for replaces, before := range map[bool]string{false: "device", true: "seed"} {
 		inGateway(t, func(t *testing.T, s *site, g *gateway) {
@@ -516,7 +521,7 @@ func TestSeed(t *testing.T) {
 			s.publish(0, "later", "device")
 			s.publish(0, "deleted", "")
 			want := map[string]string{"in-table": before, "in-log": before, "later": "device", "alone": "seed"}
-			for range 2 { // before and after an update of the table
+			for range 2 { // before and after a table update
 				g.expect(t, want)
 				time.Sleep(2 * updateInterval)
 			}
@@ -524,7 +529,8 @@ func TestSeed(t *testing.T) {
 	}
 }
 
-// A new leader's table lacks the last update. A message that repeats the value there is written all the same.
+// A new leader's table is missing the last update. A message that repeats the stale value there must still be
+// written.
 func TestNewLeaderWithOlderTable(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		a, b := s.start("a"), s.start("b")
@@ -543,7 +549,8 @@ func TestNewLeaderWithOlderTable(t *testing.T) {
 	})
 }
 
-// A new leader writes all messages of its log at once, also those that are committed a moment after its election.
+// A new leader writes all messages in its log immediately, including those that are committed just after its
+// election.
 func TestNewLeaderUpdatesAtOnce(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.publish(0, "lamp", "on")

@@ -11,16 +11,20 @@ import (
 	"cistern/segstore/table"
 )
 
-// Seed writes the retained messages of a former broker to the table. They have no records, so they are not drained. Each needs
-// its Partition. Every record of its topic is newer than such a message, and replaces it. If replaces is set, only records are
-// newer that the logs on this gateway don't have yet. A message without a payload deletes its topic.
-// Seed may be called again after an error.
+// Seed writes the retained messages of a previous broker to the table. They have no records, so they are not
+// drained. Each message must have its Partition set. A message without a payload deletes its topic.
+//
+// By default, every record on the same topic counts as newer than a seeded message and replaces it. If
+// replaces is set, only records that are not yet in this gateway's logs count as newer.
+//
+// Errors come from writing to the table, and Seed may be retried.
 func (i *Index) Seed(ctx context.Context, messages []*record.Message, replaces bool) error {
 	positions, found := map[metadata.PartitionID]table.Change{}, map[metadata.PartitionID]map[string]value{}
 	for _, m := range messages {
 		p := m.Partition
 		if found[p] == nil {
-			// If the table here is behind, or changes meanwhile, this position makes the leader read the newer records again.
+			// If the local table is behind or changes concurrently, writing this position makes the leader
+			// reread the newer records.
 			position, _ := i.position(p)
 			positions[p], found[p] = positionChange(p, position), map[string]value{}
 		}
@@ -29,10 +33,10 @@ func (i *Index) Seed(ctx context.Context, messages []*record.Message, replaces b
 			m.Offset = log.HighWatermark() - 1
 		}
 		if m.Expires.IsZero() && !replaces {
-			m.Time = time.UnixMilli(0) // older than the records of other partitions, whatever their clock was
+			m.Time = time.UnixMilli(0) // older than the records in other partitions, whatever their timestamps
 		}
 		old, isStored := i.c.Table.Get(m.Topic)
-		if h, _ := value(old).header(); !isStored || replaces || h.offset < 0 { // or of an earlier seed
+		if h, _ := value(old).header(); !isStored || replaces || h.offset < 0 { // a negative offset is from an earlier seed
 			found[p][m.Topic] = encode(m, kindOf(m))
 		}
 	}
@@ -44,14 +48,14 @@ func (i *Index) Seed(ctx context.Context, messages []*record.Message, replaces b
 	return nil
 }
 
-// CheckSeed returns an error if an empty table has no room for messages.
+// CheckSeed returns an error if messages would not fit in an empty table.
 func CheckSeed(messages []*record.Message) error {
 	size := int64(0)
 	for _, m := range messages {
 		size += int64(table.SizeOf(m.Topic, encode(m, whole)))
 	}
 	if size > messagesBytesMax {
-		return fmt.Errorf("they have %s, and a gateway keeps %s", human.Bytes(size), human.Bytes(messagesBytesMax))
+		return fmt.Errorf("they total %s, but a gateway keeps at most %s", human.Bytes(size), human.Bytes(messagesBytesMax))
 	}
 	return nil
 }

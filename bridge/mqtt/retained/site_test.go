@@ -27,25 +27,26 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// site has one journal and one table, which all its gateways use, as if replication took no time.
+// site has a single journal and a single table that all of its gateways share, as if replication were
+// instantaneous.
 type site struct {
 	t        *testing.T
 	disk     *vfstest.PowerCut
 	store    *segstore.Store
 	records  *ingest.Accumulator
-	leader   atomic.Pointer[string] // of all partitions
-	holder   quota.Holder           // of the next messages
-	isUnset  bool                   // the clock is not set, and shows 1970
+	leader   atomic.Pointer[string] // leader of all partitions
+	holder   quota.Holder           // principal of the messages published next
+	isUnset  bool                   // the clock is not set and reads 1970
 	isDown   atomic.Bool            // no partition can be read
-	failures int                    // the first writes of a gateway that starts fail
-	dir      string                 // has the RescueDir of each gateway; "" for none
+	failures int                    // number of initial writes that fail on a newly started gateway
+	dir      string                 // parent of each gateway's RescueDir; "" for none
 
 	mu       sync.Mutex
 	values   map[string][]byte // the table
-	max      int               // number of keys that the table has room for; 0 for no limit
-	writes   int               // changes of the table
-	messages int               // changes without those of positions
-	reads    int               // calls of Get
+	max      int               // maximum number of keys in the table; 0 for no limit
+	writes   int               // number of table changes
+	messages int               // number of table changes, excluding positions
+	reads    int               // number of calls to Get
 	logged   strings.Builder
 }
 
@@ -58,22 +59,21 @@ func newSite(t *testing.T) *site {
 	return s
 }
 
-// counts returns the number of changes of the table, the number without positions, and the number
-// of keys.
+// counts returns the number of table changes, the number excluding positions, and the number of keys.
 func (s *site) counts() (writes, messages, keys int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.writes, s.messages, len(s.values)
 }
 
-// Write adds a line of a gateway's log.
+// Write records a log line from a gateway.
 func (s *site) Write(line []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.logged.Write(line)
 }
 
-// incidents returns the lines of all gateways' logs that would raise a warning.
+// incidents returns the log lines of all gateways that would raise a warning.
 func (s *site) incidents() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -104,12 +104,12 @@ func (s *site) close() {
 
 func (s *site) log(p metadata.PartitionID) (fanout.Log, error) {
 	if s.isDown.Load() {
-		return nil, errors.New("no gateway answers")
+		return nil, errors.New("no gateway is responding")
 	}
 	return s.store.Log(p), nil
 }
 
-// publish stores a message, and returns when it is confirmed.
+// publish stores a message and waits for it to be acknowledged.
 func (s *site) publish(p int32, topic, payload string, change ...func(*packet.Publish)) {
 	s.t.Helper()
 	publish := packet.Publish{QoS: 1, Retain: true, Payload: []byte(payload)}
@@ -132,7 +132,7 @@ func (s *site) publish(p int32, topic, payload string, change ...func(*packet.Pu
 	}
 }
 
-// confirmed gets the result of an Append.
+// confirmed receives the result of an Append.
 type confirmed chan error
 
 func (c confirmed) Complete(_ uint64, _ int64, err error) bool {
@@ -176,7 +176,7 @@ func (s *site) start(name string) *gateway {
 		g.fanout.Wait()
 		g.isStopped.Store(true)
 	})
-	synctest.Wait() // otherwise the scheduler decides whether the first update has the test's first message
+	synctest.Wait() // otherwise it depends on the scheduler whether the first update includes the test's first message
 	return g
 }
 
@@ -185,7 +185,7 @@ type noLimit struct{}
 func (noLimit) Reserve(int) bool { return true }
 func (noLimit) Release(int)      {}
 
-// retained returns the payloads of the messages that a new subscription gets.
+// retained returns the payloads that a new subscription receives.
 func (g *gateway) retained(filter string) map[string]string {
 	c := &recorder{got: map[string]string{}}
 	r := g.fanout.Join(c, "", nil)
@@ -201,7 +201,7 @@ func (g *gateway) retained(filter string) map[string]string {
 	return c.got
 }
 
-// recorder is a subscriber that takes all messages, and records the retained ones.
+// recorder is a subscriber that accepts every message and records the retained ones.
 type recorder struct{ got map[string]string }
 
 func (r *recorder) Deliver(m *record.Message, delivery fanout.Delivery) bool {
@@ -213,17 +213,17 @@ func (r *recorder) Deliver(m *record.Message, delivery fanout.Delivery) bool {
 
 func (r *recorder) Flush() {}
 
-// fakeTable is the table of a site for one gateway, which can be disconnected.
+// fakeTable is one gateway's view of the site's table. It can be disconnected.
 type fakeTable struct {
 	s      *site
 	isCut  bool           // the gateway is disconnected
 	parked []table.Change // its changes since then
 
-	view          map[string][]byte // what Get returns in place of the table, until the next write; nil for the table
+	view          map[string][]byte // if not nil, Get reads from this instead of the table until the next write
 	isUncommitted bool
-	failures      int // of the next writes
+	failures      int // number of upcoming writes that fail
 
-	afterRange func(prefix string) // is called when Range has read the table
+	afterRange func(prefix string) // called after Range has read the table
 }
 
 func (f *fakeTable) Get(key string) ([]byte, bool) {
@@ -244,7 +244,7 @@ func (f *fakeTable) IsCommitted() bool {
 	return !f.isUncommitted
 }
 
-// show makes Get return other values than those of the table. nil ends that.
+// show makes Get return values from view instead of the table. Pass nil to undo it.
 func (f *fakeTable) show(view map[string][]byte, isCommitted bool) {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
@@ -312,8 +312,8 @@ func (f *fakeTable) cut() {
 	f.isCut = true
 }
 
-// heal connects the gateway again. keep gets the number of changes since cut, and returns how many
-// of them arrive late. The others are lost.
+// heal reconnects the gateway. keep is called with the number of changes made since cut, and returns how many
+// of them arrive late. The rest are lost.
 func (f *fakeTable) heal(keep func(all int) int) {
 	f.s.mu.Lock()
 	late := f.parked[:keep(len(f.parked))]

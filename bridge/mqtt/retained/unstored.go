@@ -10,12 +10,13 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// unstoredPause is the time between two writes of unstored messages. Devices that retain every reading then cost at most
-// five commits a second.
+// unstoredPause is the minimum time between writes of unstored messages. It limits devices that retain every
+// reading to five commits per second.
 const unstoredPause = 200 * time.Millisecond
 
-// Keep retains a message that has no record, since the disk is full. New subscribers at this gateway get it at once. Run writes
-// it to the table, which has reserved room, for the other gateways and for the next start.
+// Keep retains a message that has no record because the disk is full. New subscribers on this gateway receive
+// it immediately. Run writes it to the table, which has reserved space, so that it reaches the other gateways
+// and survives a restart.
 func (i *Index) Keep(u record.Unstored) {
 	v := encode(u.Message, kindOf(u.Message))
 	h, rest := v.header()
@@ -36,7 +37,7 @@ func (i *Index) Keep(u record.Unstored) {
 	retry.Wake(i.kept)
 }
 
-// writeUnstored moves the messages of Keep from recent to the table, until ctx ends.
+// writeUnstored moves unstored messages from the recent set to the table until ctx is canceled.
 func (i *Index) writeUnstored(ctx context.Context) {
 	pause := retry.Backoff{Min: time.Second, Max: pauseMin}
 	for retry.Await(ctx, i.kept) == nil {
@@ -52,7 +53,7 @@ func (i *Index) writeUnstored(ctx context.Context) {
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWriteTimeout)
 	defer cancel()
 	if err := i.putUnstored(last); err != nil {
-		i.c.Logger.Warn("mqtt: retained messages that were published while the disk was full are lost", "error", err)
+		i.c.Logger.Warn("mqtt: lost retained messages that were published while the disk was full", "error", err)
 	}
 }
 

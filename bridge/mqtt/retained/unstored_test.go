@@ -10,8 +10,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A message without a record replaces the ones before it, and is replaced by the next record, whatever the clock says. That
-// holds at all gateways, before and after the leader has updated the table.
+// A message without a record replaces earlier messages and is replaced by the next record, regardless of
+// timestamps. This holds on all gateways, both before and after the leader updates the table.
 func TestUnstoredMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
@@ -43,13 +43,13 @@ func TestUnstoredMessages(t *testing.T) {
 		keep("set", "2")
 		keep("deleted", "")
 		if m := b.Get("set"); m == nil || string(m.Payload) != "2" || m.Partition.Stream != "" {
-			t.Errorf("its own gateway has %+v at once, want the payload 2 without a record", m)
+			t.Errorf("its own gateway immediately has %+v, want payload 2 without a record", m)
 		}
 		want("the disk was full", map[string]string{"first": "in an empty log", "set": "2"})
 
 		keep("set", "3")
 		s.publish(0, "set", "stored")
 		s.publish(0, "first", "")
-		want("there was room again", map[string]string{"set": "stored"})
+		want("space was freed", map[string]string{"set": "stored"})
 	})
 }

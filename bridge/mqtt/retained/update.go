@@ -22,49 +22,50 @@ import (
 )
 
 const (
-	// The leader of a partition updates the table after updateInterval, or when all logs together
-	// have written updateBytes since the last time. The first subscriber of a gateway has to read
-	// the log from there on.
+	// A partition's leader updates the table after updateInterval, or once updateBytes have been written to
+	// all logs combined since the last update. A gateway's first subscriber has to read the log from that
+	// point on.
 	updateBytes    = 4 << 20
 	updateInterval = 10 * time.Minute
-	checkInterval  = time.Second // between checks whether an update is due
+	checkInterval  = time.Second // how often to check whether an update is due
 
-	retentionShare = 4 // for streams with a short retention, the interval is at most this part of it
+	retentionShare = 4 // for streams with short retention, the interval is at most the retention divided by this
 
-	readBytes        = 256 << 10 // in one read of the log
-	collectBytes     = 1 << 20   // of retained messages that are written together
+	readBytes        = 256 << 10 // per read of the log
+	collectBytes     = 1 << 20   // size of the retained messages that are written together
 	putTimeout       = 30 * time.Second
-	lastWriteTimeout = 2 * time.Second  // for the messages that are only in memory when the gateway stops
-	pauseMin         = 10 * time.Second // after an error
-	sweepInterval    = time.Hour        // between deletions of expired messages
-	pruneInterval    = time.Minute      // between calls of prune, if no position changes
+	lastWriteTimeout = 2 * time.Second  // for messages that are still only in memory at shutdown
+	pauseMin         = 10 * time.Second // initial backoff after an error
+	sweepInterval    = time.Hour        // how often expired messages are deleted
+	pruneInterval    = time.Minute      // how often prune runs if no position changes
 )
 
-// errUnreachable is returned while changes wait on this gateway, since it can't reach the leader of
-// the table.
+// errUnreachable is returned while changes are held on this gateway because it cannot reach the table's
+// leader.
 var errUnreachable = errors.New("the leader of the table can't be reached")
 
-// progress is the state of the updates for one partition.
+// progress tracks the table updates for one partition.
 type progress struct {
 	next    int64     // the next offset to read
-	saved   int64     // position in the table; -1 if it is not known
-	savedAt int64     // bytes written to flash when it was saved
-	since   time.Time // when the first record from next on was noticed; zero if there are none
-	written int64     // bytes written to flash then
-	gapEnd  int64     // of skipped records, until the table has it; 0 if there are none: see gap.go
+	saved   int64     // the position stored in the table, or -1 if unknown
+	savedAt int64     // total bytes written to disk when it was stored
+	since   time.Time // when a record at or after next was first seen; zero if there is none
+	written int64     // total bytes written to disk at that time
+	gapEnd  int64     // end of the skipped records until it is in the table, otherwise 0; see gap.go
 
-	// The log's end when this gateway became its leader. The records below it don't wait for the interval: a replica that has
-	// begun at the previous leader's start lacks some of them.
+	// inherited is the log's end offset when this gateway became its leader. Records below it are processed
+	// without waiting for the interval, because a replica whose log began at the previous leader's start
+	// offset lacks some of them.
 	inherited int64
 
-	// After an error.
+	// Retry state after an error.
 	pause   retry.Backoff
 	retryAt time.Time // time of the next attempt
 	logged  string    // the last error that was logged
 }
 
-// Run updates the table with the retained messages of the partitions that this gateway leads, until
-// ctx ends.
+// Run updates the table with the retained messages of the partitions that this gateway leads, until ctx is
+// canceled. It always returns nil.
 func (i *Index) Run(ctx context.Context) error {
 	var writer sync.WaitGroup
 	defer writer.Wait()
@@ -97,7 +98,8 @@ func (i *Index) Run(ctx context.Context) error {
 	return nil
 }
 
-// putRescued tries once more to write the rescued messages to the table, when the gateway stops: the next leader may not have them.
+// putRescued makes a final attempt at shutdown to write the rescued messages to the table, since the next
+// leader may not have them.
 func (i *Index) putRescued(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWriteTimeout)
 	defer cancel()
@@ -115,7 +117,7 @@ func (i *Index) leads(p metadata.PartitionID) bool {
 	return !metadata.IsReserved(p.Stream) && (i.c.Leads == nil || i.c.Leads(p))
 }
 
-// updateIfDue updates the table for one partition if that is due.
+// updateIfDue updates the table for one partition if an update is due.
 func (i *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
 	p := log.Partition()
 	if !i.leads(p) {
@@ -139,32 +141,32 @@ func (i *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
 	g.retryAt = time.Now().Add(g.pause.Next())
 	if text := err.Error(); text != g.logged {
 		g.logged = text
-		i.c.Logger.Warn("mqtt: the table of retained messages can't be updated now, so new subscribers read more of the log", "partition", p.String(), "error", err)
+		i.c.Logger.Warn("mqtt: cannot update the table of retained messages, so new subscribers have to read more of the log", "partition", p.String(), "error", err)
 	}
 }
 
 func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	now := time.Now()
-	if now.Before(g.retryAt) || !i.c.Table.IsCommitted() { // an update would omit messages that a truncation removes
+	if now.Before(g.retryAt) || !i.c.Table.IsCommitted() { // an update would omit messages that a truncation later removes
 		return false
 	}
 	position, isKnown := i.position(log.Partition())
 	rescued := i.rescued.rangeOf(log)
-	if !isKnown && rescued.to > 0 { // the log now starts behind messages that the table has never had
+	if !isKnown && rescued.to > 0 { // the log now starts after messages that never reached the table
 		position = rescued.from
 	}
-	if g.saved < 0 || isKnown && position != g.saved { // another gateway was the leader, or its update came late
+	if g.saved < 0 || isKnown && position != g.saved { // another gateway was the leader, or its update arrived late
 		g.next, g.saved = position, position
 		return position != log.HighWatermark()
 	}
-	if g.saved < min(rescued.to, log.HighWatermark()) { // the gateways keep what they have rescued until the position is behind it
+	if g.saved < min(rescued.to, log.HighWatermark()) { // gateways keep their rescued messages until the position has passed them
 		g.next = g.saved
 		return true
 	}
 	if log.HighWatermark() <= g.next {
 		return false
 	}
-	if g.next < g.inherited { // a new leader's high watermark may reach them only now
+	if g.next < g.inherited { // a new leader's high watermark may only just have reached the inherited records
 		return true
 	}
 	written := i.c.Store.Stats().BytesWritten
@@ -201,14 +203,14 @@ func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) erro
 	return ctx.Err()
 }
 
-// collector has the last retained message of each topic in a part of a log.
+// collector gathers the last retained message of each topic in part of a log.
 type collector struct {
 	last  map[string]value // by topic
 	bytes int              // size of last
 }
 
-// collect returns the last retained messages of a part of the log. next is the offset after this
-// part. It may be below end, or a little beyond it.
+// collect returns the last retained message of each topic in a chunk of the log that starts at from. next is
+// the offset after that chunk, which may be less than end or slightly beyond it.
 func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from, end int64) (found map[string]value, next int64, err error) {
 	c := collector{last: map[string]value{}}
 	var buf []byte
@@ -239,7 +241,8 @@ func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from, end int64)
 	return c.last, next, nil
 }
 
-// skip returns the offset after records that are lost or deleted. Other errors are returned.
+// skip returns the offset that follows records that have been lost or deleted. It returns any other error
+// unchanged.
 func (i *Index) skip(p metadata.PartitionID, log fanout.Log, at int64, err error) (next int64, _ error) {
 	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
 		next = lost.LastOffset + 1
@@ -260,7 +263,7 @@ func (i *Index) warnLost(p metadata.PartitionID, from, next int64, err error) {
 		"partition", p.String(), "first", from, "last", next-1, "error", err)
 }
 
-// read adds the retained messages of one batch, from an offset on.
+// read adds the retained messages of one batch, starting at offset from.
 func (c *collector) read(p metadata.PartitionID, records *batch.RawReader, one []byte, from int64) error {
 	if err := records.Reset(one, batch.DecodedBytesMax); err != nil {
 		return err
@@ -288,8 +291,8 @@ func (c *collector) add(m *record.Message) {
 	c.last[m.Topic] = v
 }
 
-// put writes messages to the table, and then the new position. To spare flash, a position without
-// messages is written only after updateBytes, or if retention has passed the old one.
+// put writes messages to the table, followed by the new position. To limit flash wear, a position without any
+// messages is written only after updateBytes, or if retention has passed the old position.
 func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, found map[string]value, next int64) error {
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
@@ -320,7 +323,8 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 		if now, isKnown := i.position(p); !isKnown || now != next {
 			return errUnreachable
 		}
-		// The table here may have lacked the last update of the previous leader. Now it has all that came before this one.
+		// The local table may have been missing the previous leader's last update. It now includes every
+		// update that preceded this one.
 		maps.DeleteFunc(omitted, func(topic string, v value) bool { return !i.needs(topic, v) })
 		if len(omitted) > 0 {
 			return i.put(ctx, p, g, omitted, next)
@@ -331,13 +335,14 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 	return nil
 }
 
-// putMessages writes messages to the table, by topic. Each write begins with the position, if any, from which they were read. If
-// it arrives late, the position is set back with it, and the new leader reads all later records again: see Order in doc.go.
+// putMessages writes messages, keyed by topic, to the table. Each write starts with the position from which
+// they were read, if given. A write that arrives late therefore moves the position back, and the new leader
+// rereads all later records; see Ordering in doc.go.
 func (i *Index) putMessages(ctx context.Context, found map[string]value, position ...table.Change) error {
 	freeing, small := i.makeRoom(found), []table.Change{}
 	writes := [][]table.Change{freeing}
 	for topic, v := range found {
-		if len(v) > smallBytesMax { // two of them may not fit a segment
+		if len(v) > smallBytesMax { // two of them may not fit in one segment
 			writes = append(writes, []table.Change{{Key: topic, Value: v}})
 		} else {
 			small = append(small, i.changeOf(topic, v))
@@ -354,14 +359,14 @@ func (i *Index) putMessages(ctx context.Context, found map[string]value, positio
 	return nil
 }
 
-// noteInLog notes a message of which the table has only the place.
+// noteInLog reports a message for which the table holds only the location.
 func (i *Index) noteInLog(topic string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.noteProblem(topic, "ends with the retention of its stream: "+noRoom)
+	i.noteProblem(topic, "is kept only for its stream's retention period: "+noRoom)
 }
 
-// hasNoRoom reports whether the table has refused a value because of its size.
+// hasNoRoom reports whether the table rejected a value because of its size.
 func hasNoRoom(err error) bool {
 	return errors.Is(err, table.ErrFull) || errors.Is(err, table.ErrTooLarge) || errors.Is(err, ingest.ErrTooLarge)
 }
@@ -370,7 +375,7 @@ func positionChange(p metadata.PartitionID, offset int64) table.Change {
 	return table.Change{Key: positionKey(p), Value: binary.BigEndian.AppendUint64(nil, uint64(offset))}
 }
 
-// needs reports whether v has to be written to the table.
+// needs reports whether v must be written to the table.
 func (i *Index) needs(topic string, v value) bool {
 	old, isStored := i.c.Table.Get(topic)
 	p, _ := v.header()
@@ -383,18 +388,18 @@ func (i *Index) needs(topic string, v value) bool {
 	return i.isSpread(topic, p) || !v.repeats(old)
 }
 
-// isSpread reports whether messages of one topic may be in several partitions. Then the leaders of
-// these partitions compare their messages with the table. So it always has to have the newest one,
-// even if that is a deletion or a repetition.
+// isSpread reports whether a topic's messages may be in several partitions. The leaders of those partitions
+// compare their messages against the table, so it must always hold the newest one, even if that is a deletion
+// or a repeat.
 func (i *Index) isSpread(topic string, h valueHeader) bool {
-	if h.flags&unstored != 0 { // it has bypassed the log, whose leader may not have written the older messages yet
+	if h.flags&unstored != 0 { // it bypassed the log, whose leader may not have written the older messages yet
 		return true
 	}
 	c, _ := i.c.Store.Stream(h.partition.Stream)
 	return c.Partitioner == metadata.PartitionByGateway || i.c.IsSplit != nil && i.c.IsSplit(topic)
 }
 
-// changeOf returns the change of the table for v.
+// changeOf returns the table change that stores v.
 func (i *Index) changeOf(topic string, v value) table.Change {
 	if p, _ := v.header(); p.kind == deleted && !i.isSpread(topic, p) {
 		v = nil
@@ -402,7 +407,7 @@ func (i *Index) changeOf(topic string, v value) table.Change {
 	return table.Change{Key: topic, Value: v}
 }
 
-// putAll writes changes to the table. If there is no room for a message, it gives way.
+// putAll writes changes to the table. Messages that do not fit are evicted.
 func (i *Index) putAll(ctx context.Context, changes []table.Change) error {
 	i.c.Table.PutAll(ctx, changes)
 	var refused []table.Change
@@ -418,12 +423,12 @@ func (i *Index) putAll(ctx context.Context, changes []table.Change) error {
 	if refused == nil {
 		return nil
 	}
-	return i.putAll(ctx, refused) // replace the older messages of these topics
+	return i.putAll(ctx, refused) // overwrite the older messages on these topics
 }
 
-// restart is called when a log ends before the position in the table, since its stream was removed
-// and created again, or flash has lost records. The messages in the table stay. They get the offset -1,
-// so that every record of the log is newer.
+// restart handles a log that ends before the position in the table, either because its stream was removed and
+// re-created or because the disk lost records. The messages stay in the table, but their offset is set to -1
+// so that every record in the log is newer.
 func (i *Index) restart(ctx context.Context, log *segstore.Log, g *progress) error {
 	start := log.StartOffset()
 	changes := []table.Change{positionChange(log.Partition(), start), {Key: gapKey(log.Partition())}}
@@ -443,8 +448,8 @@ func (i *Index) restart(ctx context.Context, log *segstore.Log, g *progress) err
 	return nil
 }
 
-// sweep deletes the messages of partitions led here that have expired, or whose records retention
-// has deleted.
+// sweep deletes messages that have expired, or whose records have been deleted by retention, in the
+// partitions that this gateway leads.
 func (i *Index) sweep(ctx context.Context) {
 	var changes []table.Change
 	ends := map[expiring]time.Time{}
@@ -460,12 +465,12 @@ func (i *Index) sweep(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
 	if err := i.putAll(ctx, changes); err != nil {
-		i.c.Logger.Warn("mqtt: retained messages that have expired are not deleted yet", "error", err)
+		i.c.Logger.Warn("mqtt: failed to delete expired retained messages", "error", err)
 	}
 }
 
-// expiring identifies a message with an expiry interval that was published before the clock was
-// set. The interval begins when the first sweep finds the message.
+// expiring identifies a message that has an expiry interval and was published before the clock was set. Its
+// interval starts when a sweep first finds it.
 type expiring struct {
 	topic  string
 	offset int64
@@ -487,7 +492,7 @@ func (i *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool 
 	case p.kind == inLog && p.offset < log.StartOffset():
 		i.mu.Lock()
 		defer i.mu.Unlock()
-		i.refuse(topic, "there was no room for it, and retention has deleted its record")
+		i.refuse(topic, "there was no space for it, and retention has deleted its record")
 		return true
 	case p.kind == inLog:
 		i.noteInLog(topic)

@@ -13,24 +13,25 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// value is a retained message as bytes, in the table and in recent:
+// value is the encoding of a retained message in the table and in the recent set:
 //
-//	1 kind · v partition · v offset · v time in ms since 1970 · v length · stream ·
-//	v length · client id, 0, address, 0, user · if kind is whole: the message as an MQTT 5 PUBLISH without its topic
+//	1 kind · v partition · v offset · v time in Unix ms · v length · stream ·
+//	v length · client id, 0, address, 0, user · if kind is kindInline: the message as an MQTT 5 PUBLISH without its topic
 //
-// where v is a varint. The user of a command from upstream is followed by 0, its barrier, 0, its device.
+// where v is a varint. For a command from the upstream, the user is followed by 0, the barrier, 0 and the
+// device.
 type value []byte
 
-// Kinds of values. Unknown kinds, of later versions, are ignored.
+// Value kinds and flags. Unknown kinds, written by later versions, are ignored.
 const (
-	whole   = 1 // the message
-	inLog   = 2 // only the place of the record, since there is no room for the message
-	deleted = 3 // the topic has no retained message any more
+	whole   = 1 // the value contains the message
+	inLog   = 2 // only the record's location, because there was no space for the message
+	deleted = 3 // the topic no longer has a retained message
 
 	kindMask   = 0x0f
-	unstored   = 0x20 // the message has no record, and comes right after the one at its offset: see Index.Keep
+	unstored   = 0x20 // the message has no record and directly follows the one at its offset
 	expires    = 0x40 // the message has an expiry interval
-	clockUnset = 0x80 // see message.Message
+	clockUnset = 0x80 // see record.Message
 )
 
 // valueHeader is the first part of a value.
@@ -39,10 +40,10 @@ type valueHeader struct {
 	flags     byte
 	partition metadata.PartitionID
 	offset    int64
-	time      int64 // milliseconds since 1970
+	time      int64 // Unix milliseconds
 }
 
-// encode returns the value of m.
+// encode returns the encoding of m.
 func encode(m *record.Message, kind byte) value {
 	p := valueHeader{kind: kind, partition: m.Partition, offset: m.Offset, time: m.Time.UnixMilli()}
 	if m.ClockUnset {
@@ -51,7 +52,7 @@ func encode(m *record.Message, kind byte) value {
 	if !m.Expires.IsZero() {
 		p.flags |= expires
 	}
-	v := p.append(make([]byte, 0, 64+len(m.Client))) // without room for the payload, which only whole values have
+	v := p.append(make([]byte, 0, 64+len(m.Client))) // no capacity for the payload, which only inline values have
 	sender := m.Client + "\x00" + m.Holder.Address + "\x00" + m.Holder.User
 	if m.Command != nil {
 		sender += "\x00" + m.Command.After.String() + "\x00" + m.Command.Device
@@ -64,7 +65,7 @@ func encode(m *record.Message, kind byte) value {
 	return publish.AppendTo(v, packet.V5)
 }
 
-// hiddenTopic stands for the topic, which is the key of the value.
+// hiddenTopic is a placeholder for the topic, which is already stored as the key.
 var hiddenTopic = []byte("t")
 
 func (h *valueHeader) append(v []byte) value {
@@ -79,7 +80,7 @@ func appendText(v []byte, s string) []byte {
 	return append(binary.AppendVarint(v, int64(len(s))), s...)
 }
 
-// header returns the first part of v, and the rest. If v can't be read, the kind is 0.
+// header returns the header of v and the remaining bytes. If v is malformed, the kind is 0.
 func (v value) header() (p valueHeader, rest []byte) {
 	if len(v) == 0 {
 		return p, nil
@@ -94,7 +95,7 @@ func (v value) header() (p valueHeader, rest []byte) {
 	return p, r.b
 }
 
-// sender returns the client id and the holder of the message's publisher, and the rest of v behind them.
+// sender returns the client ID and principal of the message's publisher, and the bytes that follow them.
 func (v value) sender() (client string, h quota.Holder, rest []byte) {
 	_, rest = v.header()
 	r := reader{rest}
@@ -104,7 +105,7 @@ func (v value) sender() (client string, h quota.Holder, rest []byte) {
 	return client, h, r.b
 }
 
-// command returns the fields of a command from upstream, or nil for another message.
+// command returns the fields of a command from the upstream, or nil for any other message.
 func (v value) command() *record.Command {
 	h, rest := v.header()
 	if h.partition.Stream != metadata.OrdersStream {
@@ -118,8 +119,8 @@ func (v value) command() *record.Command {
 	return &record.Command{After: record.ParseBarrier(fields[3]), Device: fields[4]}
 }
 
-// follows reports whether v is a command that the site accepted after another message. ok is false if v is no command, or its
-// barrier does not tell.
+// follows reports whether v is a command that the site accepted after the other message. ok is false if v is
+// not a command or its barrier is inconclusive.
 func (v value) follows(other valueHeader) (follows, ok bool) {
 	c := v.command()
 	if c == nil || v.isCarried() {
@@ -130,14 +131,14 @@ func (v value) follows(other valueHeader) (follows, ok bool) {
 	return other.offset < barrier, ok && !isBesideBarrier
 }
 
-// withoutMessage returns a value of the kind inLog for the record of v.
+// withoutMessage returns a value that holds only the location of v's record.
 func (v value) withoutMessage() value {
 	p, _ := v.header()
 	_, h, _ := v.sender()
 	return encode(&record.Message{Partition: p.partition, Offset: p.offset, Time: time.UnixMilli(p.time), Holder: h, Command: v.command()}, inLog)
 }
 
-// reader reads the fields of a value. After an error b is nil, and all fields are zero.
+// reader reads the fields of a value. After an error, b is nil and all reads return zero values.
 type reader struct{ b []byte }
 
 func (r *reader) number() int64 {
@@ -160,7 +161,7 @@ func (r *reader) text() (s []byte) {
 	return s
 }
 
-// isNewer reports whether v replaces old.
+// isNewer reports whether v supersedes old.
 func (v value) isNewer(old value) bool {
 	if len(old) == 0 || old.isCarried() {
 		return true
@@ -181,14 +182,14 @@ func (v value) isNewer(old value) bool {
 
 func (v value) isUnstored() bool { return len(v) > 0 && v[0]&unstored != 0 }
 
-// repeats reports whether v and old are equal for subscribers.
+// repeats reports whether v and old are indistinguishable to subscribers.
 func (v value) repeats(old value) bool {
 	a, messageA := v.header()
 	b, messageB := old.header()
 	return a.kind == whole && b.kind == whole && (a.flags|b.flags)&expires == 0 && bytes.Equal(messageA, messageB)
 }
 
-// message returns the message of a value, or nil if the kind is not whole, or v can't be read.
+// message decodes the message in v. It returns nil if v is malformed or does not contain the message.
 func (v value) message(topic string) *record.Message {
 	p, _ := v.header()
 	client, holder, rest := v.sender()
@@ -210,7 +211,7 @@ func (v value) message(topic string) *record.Message {
 	return m
 }
 
-// kindOf returns whole, or deleted for a message without a payload.
+// kindOf returns the kind of value for m. A message without a payload is a deletion.
 func kindOf(m *record.Message) byte {
 	if len(m.Payload) == 0 {
 		return deleted

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Each gateway lists the clients that are away and have a session, also those of a gateway that has died.
+// Every gateway lists the offline clients that have a session, including those of a gateway that has died.
 func TestAway(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		for id, at := range map[string]*store{"connected": s.stores[1], "away": s.stores[0], "cut": s.stores[2]} {
@@ -29,7 +29,7 @@ func TestAway(t *testing.T) {
 					got[a.Client] = a.For
 				}
 				if len(got) != 2 || got["away"] < time.Minute || got["cut"] < wait/2 || got["cut"] > got["away"] {
-					t.Errorf("gateway %d, %s after gateway 3 has died: got %v, want away for over a minute, and cut since then", i+1, wait, got)
+					t.Errorf("gateway %d, %s after gateway 3 died: got %v, want \"away\" offline for over a minute, and \"cut\" since the crash", i+1, wait, got)
 				}
 			}
 		}

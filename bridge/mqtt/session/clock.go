@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// clock is the clock of a site, in milliseconds. It runs while at least one gateway runs. The
-// system clocks are not used, since many sites have no time service, and a session must not end
-// because a clock was set. Each entry in the table has the time of the gateway that wrote it. The
-// other gateways continue from the latest time that they have read.
+// clock is the site clock, in milliseconds. It advances while at least one gateway is running. System clocks
+// are not used, because many sites have no time service and a session must not expire just because a clock
+// was adjusted. Each table entry carries the time of the gateway that wrote it, and the other gateways
+// advance to the latest time that they have read.
 type clock struct {
 	start time.Time
 	ahead uint64 // added to the time since start
 }
 
-// never is later than all times.
+// never is later than any other time.
 const never = math.MaxUint64
 
 func (c *clock) now() uint64 { return c.ahead + ms(time.Since(c.start)) }
 
-// observe sets the clock forward to the time of another gateway, or of an earlier process.
+// observe advances the clock to a time seen from another gateway or an earlier process.
 func (c *clock) observe(t uint64) {
 	if now := c.now(); t > now {
 		c.ahead += t - now
@@ -28,7 +28,7 @@ func (c *clock) observe(t uint64) {
 
 func ms(d time.Duration) uint64 { return uint64(d / time.Millisecond) }
 
-// expiresAt returns when the session of a client that is away ends.
+// expiresAt returns when an offline client's session expires.
 func (d *Durable) expiresAt(e *entry) uint64 {
 	switch {
 	case e.Expiry != Forever:
@@ -39,7 +39,8 @@ func (d *Durable) expiresAt(e *entry) uint64 {
 	return never
 }
 
-// dueAt returns when the session of a client that is away ends, or its will has to be published.
+// dueAt returns when an offline client's session expires or its will must be published, whichever comes
+// first.
 func (d *Durable) dueAt(e *entry) uint64 {
 	switch {
 	case e.Will == nil:

@@ -1,63 +1,65 @@
-// Package session stores the MQTT sessions of a site. [Store] is its interface, and [Durable] the
-// main type.
+// Package session stores the MQTT sessions of a site. [Store] is its interface, and [Durable] is the main
+// implementation.
 //
-// A client finds its session at every gateway of the site: its subscriptions, its positions in the
-// logs, the deliveries that it has not acknowledged, and the QoS 2 packet ids that it has not
-// released. The session of a client that is away is a small value in a table. The messages that the
-// client has missed are only in the logs.
+// A client can resume its session on any gateway of the site. A session consists of the client's
+// subscriptions, its positions in the logs, its unacknowledged deliveries, and the QoS 2 packet IDs that it
+// has not released. The session of an offline client is just a small value in a table, because the messages
+// that the client has missed stay in the logs.
 //
-// Wills are stored here too, since a gateway that dies can't publish those of its clients.
+// Wills are stored here too, since a gateway that dies cannot publish its clients' wills itself.
 //
-// # Client ids
+// # Client IDs
 //
-// Entries are found by a session key, which scopes the client id by a user: see [Key]. The caller chooses the key, and an
-// entry keeps it. A second table has one owner for each client id: see [Registry].
+// Entries are looked up by session key, which scopes a client ID to a user; see [Key]. The caller chooses the
+// key, and an entry's key never changes. A second table records one owner for each client ID; see [Registry].
 //
-// # A client that moves
+// # Moving between gateways
 //
-// [Durable] writes one entry for each client that has a session or a will. Only a new session has
-// to be on flash before the CONNACK. A client with a stored session does not wait for that write.
+// [Durable] writes one entry for each client that has a session or a will. Only a new session must be on disk
+// before CONNACK is sent. A client with a stored session does not wait for the write.
 //
 //	gateway A                    table                      gateway B
 //	   │   entry: connected to A   │                           │
 //	   ├──────────────────────────▶│                           │  CONNECT
 //	   │                           │◀──────── claim ───────────┤
 //	   │◀──────────────────────────┤                           │
-//	   │  ends its connection      │                           │
-//	   ├──────── answer ──────────▶│──────────────────────────▶│  CONNACK
+//	   │  closes its connection    │                           │
+//	   ├─────── handover ─────────▶│──────────────────────────▶│  CONNACK
 //
-// If A has died, or does not answer within answerWait, B continues with the session that was
-// written last. It reads this from its flash, since it may not know yet that the write is confirmed.
+// If A has died or does not respond within answerWait, B resumes the most recently written session. B reads
+// it from its own disk, since it may not know yet that the write has been acknowledged.
 //
-// Entries have versions. With [Choose], all gateways ignore an entry that reaches the log after a
-// newer one. So a gateway that was disconnected can't replace a session with an old one.
+// Entries are versioned. [Choose] makes every gateway ignore an entry that reaches the log after a newer one,
+// so a gateway that was disconnected cannot overwrite a session with a stale one.
 //
-// # A gateway that dies
+// # Gateway failure
 //
-// Writing each session every few seconds would wear flash out. Most clients are idle: they have
-// acknowledged all records that the live tails have read (see package fanout). So in each
-// positionsInterval, a process writes the positions of its live tails once for all idle clients. Before that, it writes the
-// sessions of the other clients one by one.
+// Writing every session every few seconds would wear out the flash. However, most clients are idle: they have
+// acknowledged every record that the live tails have read (see package fanout). Once per positionsInterval, a
+// process therefore writes the sessions of the non-idle clients individually, and then writes the positions
+// of its live tails once on behalf of all idle clients.
 //
-// The leader of the table publishes the wills of the clients that do not come back within
-// [ReturnTime]. The will stays in the entry until its record is on flash. So after a further crash
-// it may be published twice, but it is never lost.
+// The table's leader publishes the wills of clients that do not reconnect within [ReturnTime]. A will stays
+// in its entry until its record is on disk, so another crash may cause it to be published twice, but it is
+// never lost.
 //
-// # A site that can't be reached
+// # Unreachable site
 //
-// A site of two confirms messages while one gateway is away, but its tables take nothing then. So where messages are
-// parked, sessions are too: after stallTime, their entries are also written to a table of this gateway alone
-// ([Config.Parked]), and count as saved. They are written to the site's table later, by this process or the next one.
-// Until then other gateways don't know them. Elsewhere Save waits, and [Durable.Problem] names the sessions.
+// A two-node site keeps acknowledging messages while one gateway is down, but its tables accept no writes
+// during that time. So wherever messages are parked, sessions are parked too: after stallTime, their entries
+// are also written to a table local to this gateway ([Config.Parked]) and count as saved. This process or the
+// next one writes them to the site's table later, and until then other gateways do not know about them. Where
+// parking is not allowed, Save blocks, and [Durable.Problem] names the affected sessions.
 //
-// # Room
+// # Space limits
 //
-// When the table is nearly full, the holder with the most gives way: see package share. Its sessions end, first those whose
-// clients have never come back. Or it is refused: then a new session ends with its connection, and a session that has grown
-// stays in the memory of its gateway. [Durable.Problem] names the last such client.
+// When the table is nearly full, the principal that uses the most space is evicted or throttled; see package
+// quota. Eviction ends its sessions, starting with those whose clients have never reconnected. Throttling
+// rejects its writes, so that a new session lasts only as long as its connection, and a session that has
+// grown is kept only in its gateway's memory. [Durable.Problem] names the last affected client.
 //
 // # Time
 //
-// Many sites have no time service. So expiry and delays do not use the system clocks of the
-// gateways, but a clock of the site that runs while gateways run: see clock.
+// Many sites have no time service, so expiry and delays do not use the gateways' system clocks. They use a
+// site clock that advances only while gateways are running; see the clock type.
 package session

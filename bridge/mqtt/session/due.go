@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Count implements Counter. An expired session is counted only by the gateway that ends it.
+// Count implements Counter. An expired session is counted only by the gateway that removes it.
 func (d *Durable) Count() (away, expired int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -32,7 +32,7 @@ func (d *Durable) Away() iter.Seq[Away] {
 	}
 }
 
-// awayClient returns a client of Away. ok is false if the client is connected, or has no session.
+// awayClient describes an offline client. ok is false if the client is connected or has no session.
 func (d *Durable) awayClient(id string) (a Away, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -51,13 +51,14 @@ func (d *Durable) awayClient(id string) (a Away, ok bool) {
 	return a, true
 }
 
-// Stored returns the sessions of the site that outlast their connections, connected or not, once this gateway's table has
-// caught up with the site. The error is that of ctx. The positions are those that were written last.
+// Stored waits for this gateway's table to catch up with the site, and then returns all of the site's
+// persistent sessions, whether connected or not. The positions are the ones most recently written. The only
+// error is that of ctx.
 func (d *Durable) Stored(ctx context.Context) (iter.Seq[Stored], error) {
 	if err := d.c.Table.AwaitCaughtUp(ctx); err != nil {
 		return nil, err
 	}
-	d.loadProcesses() // for the positions of idle clients; Run may not have seen the last changes yet
+	d.loadProcesses() // needed for the positions of idle clients; Run may not have seen the latest changes yet
 	return func(yield func(Stored) bool) {
 		for _, key := range d.allKeys() {
 			if s, ok := d.storedSession(key); ok && !yield(s) {
@@ -67,7 +68,7 @@ func (d *Durable) Stored(ctx context.Context) (iter.Seq[Stored], error) {
 	}, nil
 }
 
-// allKeys returns the keys of the table, and those of clients whose entries are not written yet, sorted.
+// allKeys returns the sorted keys of the table and of the clients whose entries have not been written yet.
 func (d *Durable) allKeys() []string {
 	d.mu.Lock()
 	keys := slices.Collect(maps.Keys(d.clients))
@@ -79,7 +80,7 @@ func (d *Durable) allKeys() []string {
 	return slices.Compact(keys)
 }
 
-// storedSession returns a session of Stored. ok is false if the key has none.
+// storedSession returns the session stored under key. ok is false if there is none.
 func (d *Durable) storedSession(key string) (s Stored, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -92,12 +93,12 @@ func (d *Durable) storedSession(key string) (s Stored, ok bool) {
 }
 
 const (
-	leaderWait = 5 * time.Second // until the next check whether another gateway has handled a client that is due
-	willPause  = 5 * time.Second // between attempts to store a will
+	leaderWait = 5 * time.Second // delay before rechecking whether another gateway has handled a client that is due
+	willPause  = 5 * time.Second // delay between attempts to store a will
 )
 
-// plan sets the time at which the will of a client has to be published, or its session ends. The
-// client is not connected to this gateway. mu is held.
+// plan schedules the publication of a client's will or the expiry of its session. The client must not be
+// connected to this gateway. d.mu must be held.
 func (d *Durable) plan(id string, e *entry) {
 	switch {
 	case !e.Connected:
@@ -114,8 +115,8 @@ func (d *Durable) planAt(id string, at uint64) {
 	d.nextDue = min(d.nextDue, at)
 }
 
-// handleDue publishes the will of a client that is away, or ends its session. It does so only at
-// the gateway of the last connection, or at the leader of the table if that gateway has died.
+// handleDue publishes an offline client's will or expires its session. It acts only on the gateway of the
+// client's last connection, or on the table's leader if that gateway has died.
 func (d *Durable) handleDue(id string) {
 	d.mu.Lock()
 	delete(d.due, id)
@@ -141,8 +142,8 @@ func (d *Durable) handleDue(id string) {
 	d.handleAway(cl)
 }
 
-// adopt takes over the entry of a client after its gateway has died. If the client was connected,
-// that was ReturnTime ago. mu is held.
+// adopt takes over a client's entry after its gateway has died. If the client was connected, it is assumed to
+// have disconnected ReturnTime ago. d.mu must be held.
 func (d *Durable) adopt(e *entry) {
 	if e.Connected {
 		e.Adopted = e.opened
@@ -158,8 +159,8 @@ func (d *Durable) adopt(e *entry) {
 	e.Process, e.Connected, e.Idle, e.Clean = d.process, false, false, false
 }
 
-// handleAway ends the session of a client that is away if it has expired, publishes its will if
-// that is due, and writes the entry. mu is held, and handleAway unlocks it.
+// handleAway removes an offline client's session if it has expired, publishes its will if that is due, and
+// writes the entry. d.mu must be held on entry, and is unlocked on return.
 func (d *Durable) handleAway(cl *client) {
 	e, now := &cl.entry, d.clock.now()
 	if now >= d.expiresAt(e) {
@@ -182,14 +183,14 @@ func (d *Durable) handleAway(cl *client) {
 		d.published(cl, &old, nil)
 		return
 	}
-	d.c.Publish(ClientID(cl.id), old.Owner, will, func(err error) { go d.published(cl, &old, err) }) // in a goroutine, since it locks mu
+	d.c.Publish(ClientID(cl.id), old.Owner, will, func(err error) { go d.published(cl, &old, err) }) // in a goroutine because it locks d.mu
 }
 
-// published is called when the will of an entry is stored, or can't be stored now. Until it has
-// removed the will from the entry, another gateway publishes the will if this one dies.
+// published is called with the result of storing an entry's will. Until it removes the will from the entry,
+// another gateway will publish the will if this one dies.
 func (d *Durable) published(cl *client, old *entry, err error) {
 	d.mu.Lock()
-	if d.clients[cl.id] != cl || cl.conn != nil || cl.entry.version != old.version { // the client is back
+	if d.clients[cl.id] != cl || cl.conn != nil || cl.entry.version != old.version { // the client has reconnected
 		d.mu.Unlock()
 		if err != nil {
 			d.publishOld(context.Background(), cl.id, old)
@@ -208,10 +209,10 @@ func (d *Durable) published(cl *client, old *entry, err error) {
 	}
 }
 
-// publishOld publishes the will of a former connection although the client is connected again. It
-// returns when the will is stored, or after flashWait. Further attempts follow until this process
-// stops, or until the client has another old will. A retained will is tried only once, since it
-// could replace the retained message that the client publishes now.
+// publishOld publishes the will of a previous connection even though the client has reconnected. It returns
+// once the will is stored, or after flashWait. It keeps retrying in the background until this process stops
+// or the client has a newer will of this kind. A retained will is tried only once, since it could overwrite a
+// retained message that the client publishes now.
 func (d *Durable) publishOld(ctx context.Context, id string, e *entry) {
 	will := decodeWill(e.Will)
 	if will == nil {
@@ -228,7 +229,7 @@ func (d *Durable) publishOld(ctx context.Context, id string, e *entry) {
 		d.c.Publish(ClientID(id), e.Owner, will, func(err error) {
 			if err == nil {
 				close(stored)
-				go d.dropOldWill(id, will) // in a goroutine, since it locks mu
+				go d.dropOldWill(id, will) // in a goroutine because it locks d.mu
 				return
 			}
 			time.AfterFunc(willPause, func() {
@@ -244,8 +245,7 @@ func (d *Durable) publishOld(ctx context.Context, id string, e *entry) {
 	_ = retry.Await(ctx, stored)
 }
 
-// isOldWill reports whether publishOld still has to publish a will. If not, the will is lost, and
-// counted.
+// isOldWill reports whether publishOld should keep retrying a will. If not, the will is counted as lost.
 func (d *Durable) isOldWill(id string, w *Will) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -253,8 +253,8 @@ func (d *Durable) isOldWill(id string, w *Will) bool {
 		return true
 	}
 	d.lostWills++
-	if n := d.lostWills; n&(n-1) == 0 { // 1, 2, 4 and so on: there may be many
-		d.c.Logger.Warn("mqtt: wills of former connections are lost: they could not be stored", incident.StateLost.Attr(), "client", ClientID(id), "lost", n)
+	if n := d.lostWills; n&(n-1) == 0 { // log only at powers of two, since there may be many
+		d.c.Logger.Warn("mqtt: lost wills of previous connections because they could not be stored", incident.StateLost.Attr(), "client", ClientID(id), "lost", n)
 	}
 	return false
 }

@@ -15,112 +15,113 @@ import (
 	"cistern/segstore/table"
 )
 
-// Config of a Durable.
+// Config configures a Durable.
 type Config struct {
-	Table   *table.Table              // holds the sessions; its Choose is Choose
+	Table   *table.Table              // holds the sessions; must be configured with Choose
 	Gateway string                    // name of this gateway
-	IsAlive func(gateway string) bool // reports whether another gateway of the site is alive; nil for a gateway on its own
+	IsAlive func(gateway string) bool // reports whether another gateway of the site is alive; nil for a standalone gateway
 	Publish Publish                   // publishes wills
 	Report  func(quota.Shortage)      // may be nil
 	Logger  *slog.Logger
 
-	// Expiry is how long a session with the expiry Forever stays without a connection; 0 for ever. It also applies to
-	// sessions that are stored already.
+	// Expiry is how long a session whose expiry is Forever is kept without a connection. 0 means forever. It
+	// also applies to sessions that are already stored.
 	Expiry time.Duration
 
-	// IDOwners has the owner of each client id, see Registry. It may be nil.
+	// IDOwners holds the owner of each client ID; see Registry. It may be nil.
 	IDOwners *table.Table
 
-	// Parked is a table of this gateway alone, for entries that Table does not take in time. It is nil on a site of one.
-	// MayPark reports whether an entry counts as saved there, since the site also confirms messages that only one
-	// gateway has.
+	// Parked is a table local to this gateway, for entries that Table does not accept in time. It is nil on a
+	// standalone gateway. MayPark reports whether a parked entry counts as saved, which it does if the site
+	// also acknowledges messages that are stored on only one gateway.
 	Parked  *table.Table
 	MayPark func() bool
 
-	// Live returns the positions of the live tails. Idle clients have all records below them, see
-	// Client.IsIdle. If Live is nil, only Save and Close save positions.
+	// Live returns the positions of the live tails. Idle clients have received all records below them; see
+	// Client.IsIdle. If Live is nil, positions are saved only by Save and Close.
 	Live func() map[metadata.PartitionID]int64
 }
 
-// TableBytes is the size of the table. It is enough for 10,000 clients that only publish, or 3,000
-// with some subscriptions.
+// TableBytes is the size of the table. It is enough for 10,000 clients that only publish, or 3,000 with a few
+// subscriptions each.
 const TableBytes = 4 << 20
 
 const (
 	tickInterval = time.Second
-	readyWait    = 5 * time.Second // after the start, for the table to be up to date
+	readyWait    = 5 * time.Second // how long to wait at startup for the table to catch up
 )
 
-// Durable is a Store with a table on all gateways of the site.
+// Durable is a Store backed by a table that is replicated to all gateways of the site.
 type Durable struct {
 	c        Config
-	process  uint32        // random id of this process
-	ready    chan struct{} // closed when the table is up to date, or after readyWait
-	work     chan struct{} // has a value when there is something to write
-	parkWork chan struct{} // has a value when Config.Parked may need changes
+	process  uint32        // random ID of this process
+	ready    chan struct{} // closed when the table has caught up, or after readyWait
+	work     chan struct{} // signaled when there is something to write
+	parkWork chan struct{} // signaled when Config.Parked may need updating
 
 	mu        sync.Mutex
 	clock     clock
 	clients   map[string]*client  // by session key
 	processes map[uint32]*process // by Durable.process
-	dirty     []*client           // their entries have to be written; the oldest change is the first
-	failed    []*client           // their entries could not be written, and follow at the next tick
-	stalledAt time.Time           // when writing began to fail, or to take long; zero while it works
+	dirty     []*client           // clients whose entries need to be written, oldest change first
+	failed    []*client           // clients whose entries could not be written; retried on the next tick
+	stalledAt time.Time           // when writes started to fail or stall; zero while they succeed
 	failure   error               // the first error since stalledAt, or nil
-	due       map[string]uint64   // by session key: when the will has to be published, or the session ends; only of clients that are away
-	nextDue   uint64              // the earliest time in due, or before
-	oldWills  map[string]*Will    // by session key: wills that publishOld could not store yet; at most unwrittenMax
+	due       map[string]uint64   // when each offline client's will is due or its session expires, by session key
+	nextDue   uint64              // no later than the earliest time in due
+	oldWills  map[string]*Will    // wills that publishOld has not stored yet, by session key; at most unwrittenMax
 	lostWills int
-	expired   int // sessions that have expired
+	expired   int // number of sessions that have expired
 	refused   refused
-	limit     quota.Limit // of Config.Table
+	limit     quota.Limit // limits Config.Table
 
-	keys keyIndex // of Config.Table and clients; changed with mu held
+	keys keyIndex // indexes Config.Table and clients; modified with mu held
 
-	// ownersMu guards newOwners, which are not in Config.IDOwners yet. Only the lock of that table is taken under it.
+	// ownersMu guards newOwners, the owners that are not in Config.IDOwners yet. The only lock acquired under
+	// it is that table's.
 	ownersMu  sync.Mutex
-	newOwners map[string]idOwner // by client id; at most unwrittenMax
-	ownerWork chan struct{}      // has a value when there are new ones
+	newOwners map[string]idOwner // by client ID; at most unwrittenMax
+	ownerWork chan struct{}      // signaled when there are new owners
 
-	// The entry of this process, see process.
+	// State of this process's own entry; see the process type.
 	started          uint64
-	mustWriteProcess bool   // the entry has to be written
-	processWrittenAt uint64 // when it was written last
+	mustWriteProcess bool   // the entry needs to be written
+	processWrittenAt uint64 // when it was last written
 	positions        []storedOffsets
 }
 
-// client is a client that is connected here, or was a moment ago.
+// client is a client that is connected to this gateway, or was until recently.
 type client struct {
 	id      string  // the session key
 	conn    *Client // nil if it is not connected here
 	entry   entry
-	changes int           // number of the last change of entry
-	written int           // number of the last change in the table
-	parked  int           // number of the last change in Config.Parked
+	changes int           // sequence number of the last change to entry
+	written int           // sequence number of the last change written to the table
+	parked  int           // sequence number of the last change written to Config.Parked
 	isDirty bool          // in Durable.dirty
-	err     error         // of the last change, if it will not be written
-	outcome chan struct{} // closed after the next write; nil if no caller waits
+	err     error         // why the last change will not be written, if it will not
+	outcome chan struct{} // closed after the next write; nil if no caller is waiting
 
-	saving sync.Mutex // held by Save while it gets a state and sets it; locked before Durable.mu
+	saving sync.Mutex // held by Save while it fetches and sets the state; acquired before Durable.mu
 
-	successor  *entry      // a newer entry of another gateway, which ends the connection here; usually nil
-	answer     chan *entry // gets the entry with the session from the former gateway; nil if none is expected
-	isTaken    bool        // a new connection to this gateway has ended the last one
+	successor  *entry      // a newer entry from another gateway, which supersedes the local connection; usually nil
+	answer     chan *entry // receives the session handed over by the previous gateway; nil if none is expected
+	isTaken    bool        // a new connection to this gateway has taken over from the last one
 	wasAway    bool        // the client was connected to another gateway, which may still write its old entry
 	publishing version     // version of the entry whose will is being published
 }
 
-// kept returns the number of the last change that is on flash.
+// kept returns the sequence number of the last change that is on disk.
 func (cl *client) kept() int { return max(cl.written, cl.parked) }
 
-// isPublishing reports whether the will of a client is being published.
+// isPublishing reports whether the client's will is being published.
 func (cl *client) isPublishing() bool { return cl.publishing == cl.entry.version }
 
-// isAdoptedBy reports whether e was written because the other gateways declared this one dead.
-// Otherwise the client has had a newer connection to another gateway.
+// isAdoptedBy reports whether e was written because the other gateways declared this one dead, as opposed to
+// the client having made a newer connection to another gateway.
 func (cl *client) isAdoptedBy(e *entry) bool { return !e.Connected && e.Adopted == cl.entry.opened }
 
-// New returns a Durable. It works while Run runs.
+// New returns a Durable. It is usable only while Run is running.
 func New(c Config) *Durable {
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.IsAlive == nil {
@@ -141,7 +142,8 @@ func New(c Config) *Durable {
 	return s
 }
 
-// Run keeps the sessions until ctx ends. Then it writes the last changes.
+// Run maintains the sessions until ctx is canceled, and then flushes the remaining changes. It always returns
+// nil.
 func (d *Durable) Run(ctx context.Context) error {
 	following, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var running, others sync.WaitGroup
@@ -173,7 +175,7 @@ func (d *Durable) Run(ctx context.Context) error {
 	return nil
 }
 
-// tick publishes wills and ends sessions that are due, and forgets clients that have left.
+// tick publishes wills and expires sessions that are due, and forgets clients that have disconnected.
 func (d *Durable) tick() {
 	d.retry()
 	d.findDead()
@@ -205,20 +207,20 @@ func (d *Durable) tick() {
 	}
 }
 
-// release removes a client that has left from memory. The table has its entry. mu is held.
+// release removes a disconnected client from memory once its entry is in the table. d.mu must be held.
 func (d *Durable) release(cl *client) {
 	e, isKnown := d.stored(cl.id)
 	_, isPlanned := d.due[cl.id]
 	if !isKnown && isPlanned && cl.entry.Will != nil {
-		return // the table has no room for the client's will, which is not published yet
+		return // the client's will is not published yet and did not fit in the table
 	}
 	d.dropClient(cl.id)
 	if isKnown && !isPlanned {
-		d.plan(cl.id, e) // if the client's new gateway has died, findDead did not plan it
+		d.plan(cl.id, e) // if the client's new gateway has died, findDead did not schedule it
 	}
 }
 
-// handleChange handles a change of the table.
+// handleChange handles a change to the table.
 func (d *Durable) handleChange(key string) {
 	if strings.HasPrefix(key, processKeys) {
 		d.loadProcess(key)
@@ -227,8 +229,8 @@ func (d *Durable) handleChange(key string) {
 	}
 }
 
-// compare compares the table's entry of a client with that of this gateway. If the connection to
-// this gateway has to end, it returns the connection.
+// compare reconciles a client's entry in the table with this gateway's. If the local connection must be
+// closed, it returns that connection.
 func (d *Durable) compare(id string) (ends *Client) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -255,11 +257,11 @@ func (d *Durable) compare(id string) (ends *Client) {
 	return nil
 }
 
-// compareConnected is compare for a client that is connected to this gateway. e is nil if the table
-// has no entry. mu is held.
+// compareConnected implements reconcile for a client that is connected to this gateway. e is nil if the table
+// has no entry. d.mu must be held.
 func (d *Durable) compareConnected(cl *client, e *entry) (ends *Client) {
-	if e == nil { // the other gateways have declared this one dead, and ended the session
-		isOld := d.clock.now() >= cl.entry.opened+ms(ReturnTime) // otherwise the table here is not up to date
+	if e == nil { // the other gateways have declared this one dead and removed the session
+		isOld := d.clock.now() >= cl.entry.opened+ms(ReturnTime) // otherwise the local table is not up to date
 		if cl.written == 0 || cl.written < cl.changes || !isOld {
 			return nil
 		}
@@ -269,7 +271,7 @@ func (d *Durable) compareConnected(cl *client, e *entry) (ends *Client) {
 	}
 	d.clock.observe(max(e.opened, e.EndedAt))
 	switch {
-	case e.Process == d.process: // written by this gateway, or an answer for it
+	case e.Process == d.process: // written by this gateway, or a handover to it
 		if cl.answer != nil && e.step == stepAnswer {
 			cl.answer <- e
 			cl.answer = nil
@@ -281,8 +283,8 @@ func (d *Durable) compareConnected(cl *client, e *entry) (ends *Client) {
 		return nil
 	}
 	isKnown := cl.successor != nil
-	// The client was connected to another gateway, or its will was published. It has to connect
-	// again: only then do most clients publish that they are back.
+	// The client has connected to another gateway, or its will has been published. It must be made to
+	// reconnect, because most clients announce that they are back only when they do.
 	cl.successor = e
 	if isKnown {
 		return nil
@@ -296,13 +298,14 @@ func (d *Durable) stored(id string) (*entry, bool) {
 	return decodeEntry(value)
 }
 
-// find returns the newest entry of a client, or nil if it has none. mu is held.
+// find returns a client's newest entry, or nil if it has none. d.mu must be held.
 func (d *Durable) find(id string) *entry {
 	e, _ := d.stored(id)
 	return d.orOwn(id, e)
 }
 
-// orOwn returns e, the entry of a client in the table, unless this gateway has a newer one. Both may be nil. mu is held.
+// orOwn returns e, a client's entry in the table, unless this gateway has a newer one. Both e and the result
+// may be nil. d.mu must be held.
 func (d *Durable) orOwn(id string, e *entry) *entry {
 	if cl := d.clients[id]; cl != nil && (e == nil || !cl.entry.isReplacedBy(e)) {
 		own := cl.entry
@@ -314,7 +317,7 @@ func (d *Durable) orOwn(id string, e *entry) *entry {
 	return e
 }
 
-// setEntry sets the entry of a client, and returns the client. mu is held.
+// setEntry sets a client's entry and returns the client. d.mu must be held.
 func (d *Durable) setEntry(id string, e *entry) *client {
 	cl := d.clients[id]
 	if cl == nil {

@@ -9,19 +9,19 @@ import (
 	"cistern/segstore/table"
 )
 
-// entry is the value of a client in the table.
+// entry is a client's value in the table.
 type entry struct {
 	version
 
 	Process   uint32 `msgpack:"l"`           // the gateway process of the last connection
 	Connected bool   `msgpack:"c,omitempty"` // the client is still connected to it
-	Idle      bool   `msgpack:"i,omitempty"` // process.Positions apply where they are higher than those of State
-	Clean     bool   `msgpack:"n,omitempty"` // the session began with this connection
-	TookOver  bool   `msgpack:"t,omitempty"` // the connection has ended another one, see TakeoverPause
+	Idle      bool   `msgpack:"i,omitempty"` // process.Positions override those in State where they are higher
+	Clean     bool   `msgpack:"n,omitempty"` // the session started with this connection
+	TookOver  bool   `msgpack:"t,omitempty"` // the connection took over from another one; see TakeoverPause
 	Resumed   bool   `msgpack:"r,omitempty"` // the session has had more than one connection
 	Adopted   uint64 `msgpack:"a,omitempty"` // version.opened of the last connection, if its gateway was declared dead
 
-	EndedAt uint64 `msgpack:"g,omitempty"` // when the connection ended, by the clock of the site
+	EndedAt uint64 `msgpack:"g,omitempty"` // when the connection closed, by the site clock
 	Expiry  uint32 `msgpack:"e,omitempty"` // see Client
 	State   []byte `msgpack:"s,omitempty"` // see encodeState; nil without a session
 
@@ -30,14 +30,14 @@ type entry struct {
 	WillDelay uint64 `msgpack:"d,omitempty"` // milliseconds from EndedAt until the will is published
 }
 
-// version orders the entries of a client. opened increases with each connection, and step with each
-// change until the next one. So an entry that reaches the log late never replaces a newer one.
+// version orders a client's entries. opened increases with each connection, and step with each change until
+// the next connection. This ensures that an entry that reaches the log late never replaces a newer one.
 type version struct{ opened, step uint64 }
 
 // Steps of a connection.
 const (
-	stepClaim  = iota // the new gateway waits for the session from the former one
-	stepAnswer        // the former gateway has sent the session
+	stepClaim  = iota // the new gateway is waiting for the previous one to hand over the session
+	stepAnswer        // the previous gateway has handed over the session
 	stepOwn           // all other changes
 )
 
@@ -45,30 +45,29 @@ func (v version) isOlder(than version) bool {
 	return v.opened < than.opened || v.opened == than.opened && v.step < than.step
 }
 
-// isReplacedBy reports whether o, the entry in the table, is newer than e, or has the same version
-// and is from another gateway.
+// isReplacedBy reports whether o, the entry in the table, is newer than e, or has the same version but comes
+// from another gateway.
 func (e *entry) isReplacedBy(o *entry) bool {
 	return e.isOlder(o.version) || e.version == o.version && e.Process != o.Process
 }
 
-// isClaim reports whether another gateway waits for the session.
+// isClaim reports whether another gateway is waiting for the session.
 func (e *entry) isClaim() bool { return e.Connected && e.step == stepClaim }
 
-// isEmpty reports whether the entry can be removed: it has no session and no will, and no late
-// entry has to be ignored.
+// isEmpty reports whether the entry can be removed: it has no session and no will, and is not needed to fence
+// off late entries.
 func (e *entry) isEmpty() bool {
 	return !e.Connected && e.State == nil && e.Will == nil && e.Expiry == 0
 }
 
-// First bytes of the values in the table.
+// Format tags, stored as the first byte of each table value.
 const (
 	formatEntry   = 1
 	formatProcess = 2
 	formatIDOwner = 3 // in Config.IDOwners
 )
 
-// encode returns the value of an entry. The value of an empty entry is only its version: see
-// Choose.
+// encode returns the encoding of an entry. An empty entry is encoded as just its version; see Choose.
 func (e *entry) encode() []byte {
 	b := binary.AppendUvarint(binary.AppendUvarint([]byte{formatEntry}, e.opened), e.step)
 	if e.isEmpty() {
@@ -77,7 +76,7 @@ func (e *entry) encode() []byte {
 	return append(b, encode(e)...)
 }
 
-// splitVersion returns the version of an encoded entry, and the rest.
+// splitVersion returns the version of an encoded entry and the remaining bytes.
 func splitVersion(b []byte) (v version, rest []byte, ok bool) {
 	if len(b) == 0 || b[0] != formatEntry {
 		return v, nil, false
@@ -107,7 +106,7 @@ func decodeEntry(b []byte) (*entry, bool) {
 	return e, true
 }
 
-// Choose is the table.Config.Choose for the table of a Durable.
+// Choose implements table.Config.Choose for a Durable's table.
 func Choose(_ string, old, new []byte) table.Choice {
 	v, rest, ok := splitVersion(new)
 	if !ok {
@@ -132,7 +131,7 @@ func encodeWill(w *Will) []byte {
 		p.PacketID = 1 // must not be 0
 	}
 	b := p.AppendTo(nil, packet.V5)
-	last := 1 // index of the last byte of the length, which the first byte of the packet replaces
+	last := 1 // index of the length's last byte, which is overwritten with the packet's first byte
 	for b[last] >= 0x80 {
 		last++
 	}
@@ -140,7 +139,7 @@ func encodeWill(w *Will) []byte {
 	return b[last:]
 }
 
-// decodeWill returns nil if b is no will.
+// decodeWill returns nil if b does not hold a valid will.
 func decodeWill(b []byte) *Will {
 	w := &Will{}
 	if len(b) == 0 || w.Message.Decode(packet.V5, b[0]&0xf, b[1:]) != nil {

@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// ErrUnknownClient is the error of Forget for a client id without a session, a will and an owner.
+// ErrUnknownClient is returned by Forget for a client ID that has no session, will or owner.
 var ErrUnknownClient = errors.New("no such client id")
 
 // Forget implements Registry.
@@ -42,11 +42,12 @@ func (d *Durable) Forget(ctx context.Context, id string) error {
 	return nil
 }
 
-// endSession ends the session of a client and drops its will. It returns the client and the number of the change, or nil if
-// there is nothing to end. Another gateway ends its connection when it reads the entry. mu is held.
+// endSession ends a client's session and discards its will. It returns the client and the sequence number of
+// the change, or nil if there is nothing to end. If the client is connected to another gateway, that gateway
+// disconnects it when it reads the entry. d.mu must be held.
 func (d *Durable) endSession(id string) (cl *client, number int, err error) {
 	if cl = d.clients[id]; cl != nil && cl.conn != nil {
-		return nil, 0, fmt.Errorf("client %q has connected again meanwhile: switch it off or remove its user, and try again", ClientID(id))
+		return nil, 0, fmt.Errorf("client %q has reconnected: switch it off or remove its user, then try again", ClientID(id))
 	}
 	old := d.find(id)
 	if old == nil || !old.Connected && old.State == nil && old.Will == nil {

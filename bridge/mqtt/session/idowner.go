@@ -11,33 +11,34 @@ import (
 	"cistern/segstore/table"
 )
 
-// idOwner is the owner of a client id, as stored in Config.IDOwners.
+// idOwner is the owner of a client ID, as stored in Config.IDOwners.
 type idOwner struct {
 	Owner
-	At uint64 `msgpack:"t"` // when the value was written, by the clock of the site
+	At uint64 `msgpack:"t"` // when the value was written, by the site clock
 
-	// IsRegular means that the user still or again used the id after regularAfter. Many clients use an id only once, so the
-	// other values expire sooner, and are evicted first.
+	// IsRegular means that the user was seen using the ID again after regularAfter. Many clients use an ID
+	// only once, so owners without this flag expire sooner and are evicted first.
 	IsRegular bool `msgpack:"r,omitempty"`
 
-	replaces string // the user from whom the id is taken; only in Durable.newOwners
+	replaces string // the user from whom the ID is being taken; set only in Durable.newOwners
 }
 
-// mayReplace reports whether a claim that is not written yet still holds against the value in the table.
+// mayReplace reports whether an unwritten claim is still valid, given the value in the table.
 func (o *idOwner) mayReplace(stored idOwner) bool {
 	return stored.User == o.User || stored.User == o.replaces
 }
 
-// IDOwnersBytes is the size of Config.IDOwners. It is enough for 12,000 client ids.
+// IDOwnersBytes is the size of Config.IDOwners. It is enough for 12,000 client IDs.
 const IDOwnersBytes = 2 << 20
 
 const (
 	regularAfter = time.Hour
-	renewAfter   = 7 * 24 * time.Hour  // the value of a regular owner is written again
-	regularKept  = 30 * 24 * time.Hour // from the last write until the value is deleted
+	renewAfter   = 7 * 24 * time.Hour  // how often a regular owner's value is rewritten
+	regularKept  = 30 * 24 * time.Hour // time from the last write until a regular owner is deleted
 	casualKept   = 2 * 24 * time.Hour  // the same for other owners
 
-	// Pauses between writes. They grow while new client ids keep coming, since each write is a commit.
+	// Bounds of the delay between writes. It grows while new client IDs keep arriving, since each write costs
+	// a commit.
 	minOwnersPause = 50 * time.Millisecond
 	maxOwnersPause = 2 * time.Second
 )
@@ -47,7 +48,7 @@ func decodeIDOwner(b []byte) (o idOwner, ok bool) {
 	return o, ok
 }
 
-// storedOwner returns the owner of a client id in the table.
+// storedOwner returns the owner of a client ID according to the table.
 func (d *Durable) storedOwner(id string) (o idOwner, ok bool) {
 	if d.c.IDOwners == nil {
 		return o, false
@@ -56,7 +57,8 @@ func (d *Durable) storedOwner(id string) (o idOwner, ok bool) {
 	return decodeIDOwner(value)
 }
 
-// findOwner returns the registered owner of a client id, which may not be written yet. ownersMu is held.
+// findOwner returns the registered owner of a client ID, including one that has not been written yet.
+// d.ownersMu must be held.
 func (d *Durable) findOwner(id string) (idOwner, bool) {
 	stored, isStored := d.storedOwner(id)
 	if o, ok := d.newOwners[id]; ok && (!isStored || o.mayReplace(stored)) {
@@ -65,7 +67,7 @@ func (d *Durable) findOwner(id string) (idOwner, bool) {
 	return stored, isStored
 }
 
-// SessionOwners implements Registry. It reads the table, and does not lock mu.
+// SessionOwners implements Registry. It reads the table and does not lock d.mu.
 func (d *Durable) SessionOwners(id string) (all []Owner) {
 	if d.c.Table == nil {
 		return nil
@@ -119,7 +121,7 @@ func (d *Durable) ClaimID(id string, o Owner, replaces string) {
 	retry.Wake(d.ownerWork)
 }
 
-// keepOwners writes new owners and deletes expired ones, until ctx ends.
+// keepOwners writes new owners and deletes expired ones until ctx is canceled.
 func (d *Durable) keepOwners(ctx context.Context) {
 	pause := retry.Backoff{Min: minOwnersPause, Max: maxOwnersPause}
 	expiry := time.NewTicker(time.Hour)
@@ -142,8 +144,8 @@ func (d *Durable) keepOwners(ctx context.Context) {
 	d.writeOwners(last)
 }
 
-// writeOwners writes the new owners, and reports whether there were any. Those without room are dropped. After other
-// errors they stay in memory.
+// writeOwners writes the new owners and reports whether there were any. Owners that do not fit are dropped.
+// After any other error they stay in memory.
 func (d *Durable) writeOwners(ctx context.Context) bool {
 	d.ownersMu.Lock()
 	isIdle := len(d.newOwners) == 0
@@ -153,7 +155,7 @@ func (d *Durable) writeOwners(ctx context.Context) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	// A gateway that has just started, or was cut off, may not know that an id has an owner.
+	// A gateway that has just started or was partitioned may not know that an ID already has an owner.
 	if d.c.IDOwners.AwaitCaughtUp(ctx) != nil {
 		return true
 	}
@@ -175,7 +177,8 @@ func (d *Durable) writeOwners(ctx context.Context) bool {
 	return true
 }
 
-// takeClaims returns the new owners, and the changes that write them. It drops those whose id another user has claimed first.
+// takeClaims returns the new owners and the changes that write them. It drops those whose ID another user
+// claimed first.
 func (d *Durable) takeClaims() (changes []table.Change, claims []idOwner) {
 	d.ownersMu.Lock()
 	defer d.ownersMu.Unlock()
@@ -190,8 +193,8 @@ func (d *Durable) takeClaims() (changes []table.Change, claims []idOwner) {
 	return changes, claims
 }
 
-// followOwners sets the clock by the times of the owners, until ctx ends. A site without sessions has no other times
-// on flash.
+// followOwners advances the clock to the owners' timestamps until ctx is canceled. A site without sessions
+// has no other timestamps on disk.
 func (d *Durable) followOwners(ctx context.Context) {
 	for id := range d.c.IDOwners.Changes(ctx) {
 		o, _ := d.storedOwner(id)
@@ -199,7 +202,7 @@ func (d *Durable) followOwners(ctx context.Context) {
 	}
 }
 
-// observe calls clock.observe, and returns the time.
+// observe calls clock.observe and returns the current time.
 func (d *Durable) observe(t uint64) (now uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -207,7 +210,8 @@ func (d *Durable) observe(t uint64) (now uint64) {
 	return d.clock.now()
 }
 
-// expireOwners deletes the owners that have not used their ids for long. Only the leader of the table does it.
+// expireOwners deletes owners that have not used their IDs for a long time. It does nothing unless this
+// gateway leads the table.
 func (d *Durable) expireOwners(ctx context.Context) {
 	if !d.c.IDOwners.Leads() {
 		return
@@ -226,7 +230,8 @@ func (d *Durable) expireOwners(ctx context.Context) {
 	}
 }
 
-// hasExpired reports whether a user has lost a client id by not using it. It keeps the id as long as it has a session.
+// hasExpired reports whether a user has lost a client ID by not using it. A user keeps the ID for as long as
+// it has a session.
 func (d *Durable) hasExpired(id string, o idOwner, now uint64) bool {
 	kept := casualKept
 	if o.IsRegular {

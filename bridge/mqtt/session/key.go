@@ -9,36 +9,37 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// keySeparator ends the client id in a session key. Client ids have no zero byte (MQTT 5, section 1.5.4).
+// keySeparator terminates the client ID in a session key. Client IDs cannot contain a zero byte (MQTT 5,
+// section 1.5.4).
 const keySeparator = "\x00"
 
-// Key returns the session key that scopes a client id by a user, which may be "". A plain client id is also a valid key.
-// A key is internal: show ClientID(key) instead.
+// Key returns the session key that scopes a client ID to a user, which may be "". A plain client ID is also a
+// valid key. Keys are internal; show users ClientID(key) instead.
 func Key(client, user string) string { return client + keySeparator + user }
 
-// ClientID returns the client id in a session key.
+// ClientID returns the client ID in a session key.
 func ClientID(key string) string {
 	id, _, _ := strings.Cut(key, keySeparator)
 	return id
 }
 
-// KeyUse says who uses a session key: for a session, a connection, or a will that is not published yet.
+// KeyUse describes who is using a session key, whether for a session, a connection or an unpublished will.
 type KeyUse struct {
 	Key string
 	Owner
 	IsConnected bool
 }
 
-// keyIndex finds the session keys of a client id. The zero value is empty.
+// keyIndex maps a client ID to its session keys. The zero value is empty.
 type keyIndex struct {
-	mu   sync.Mutex          // no other lock is taken under it
-	byID map[string][]string // sorted, without the plain id
+	mu   sync.Mutex          // no other lock may be acquired under it
+	byID map[string][]string // sorted; excludes the plain ID
 }
 
 // set adds or removes a key.
 func (x *keyIndex) set(key string, exists bool) {
 	id := ClientID(key)
-	if id == key || id == "" { // a plain id, or the key of a process
+	if id == key || id == "" { // a plain ID, or the key of a process
 		return
 	}
 	x.mu.Lock()
@@ -58,7 +59,7 @@ func (x *keyIndex) set(key string, exists bool) {
 	}
 }
 
-// of returns the keys that a client id may have, beginning with the plain id.
+// of returns the keys that a client ID may have, starting with the plain ID.
 func (x *keyIndex) of(id string) []string {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -80,21 +81,22 @@ func (d *Durable) Keys(ctx context.Context, id string) (uses []KeyUse, err error
 	return uses, nil
 }
 
-// isInUse reports whether an entry, which may be nil, has something that its owner could lose. mu is held.
+// isInUse reports whether an entry holds anything that its owner could lose. e may be nil. d.mu must be held.
 func (d *Durable) isInUse(e *entry) bool {
 	return e != nil && (e.Connected || e.Will != nil || d.sessionOf(e) != nil)
 }
 
-// isConnected reports whether the client of an entry is connected to a gateway that is alive. mu is held.
+// isConnected reports whether an entry's client is connected to a live gateway. d.mu must be held.
 func (d *Durable) isConnected(e *entry) bool { return e.Connected && !d.isDead(e.Process) }
 
-// indexKey adds a key to the index if the table or this gateway has an entry for it, and otherwise removes it. mu is held.
+// indexKey adds a key to the index if the table or this gateway has an entry for it, and removes it
+// otherwise. d.mu must be held.
 func (d *Durable) indexKey(key string) {
 	_, isStored := d.c.Table.Get(key)
 	d.keys.set(key, isStored || d.clients[key] != nil)
 }
 
-// dropClient removes a client from the memory of this gateway. mu is held.
+// dropClient removes a client from this gateway's memory. d.mu must be held.
 func (d *Durable) dropClient(key string) {
 	delete(d.clients, key)
 	d.indexKey(key)

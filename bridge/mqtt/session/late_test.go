@@ -11,12 +11,13 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// While a gateway is disconnected from the site, its client connects to another one, and leaves. The old connection has ended
-// at the first gateway, or is still open there. Its session never replaces the newer one, and its will is not published.
+// While a gateway is disconnected from the site, its client connects to another gateway and then disconnects.
+// Whether or not the old connection is still open on the first gateway, its session never replaces the newer
+// one and its will is not published.
 func TestFormerGatewayKeepsNewerSession(t *testing.T) {
 	for _, tc := range []struct{ hasWill, hasEnded, saves bool }{{true, true, false}, {true, false, false}, {false, false, false}, {false, false, true}} {
 		inSite(t, func(t *testing.T, s *site) {
-			former, old, next := s.stores[0], s.device("valve", 3600), s.device("valve", 3600) // one client, with two connections
+			former, old, next := s.stores[0], s.device("valve", 3600), s.device("valve", 3600) // one client with two connections
 			if tc.hasWill {
 				old.withWill("gone", 0)
 			}
@@ -26,7 +27,7 @@ func TestFormerGatewayKeepsNewerSession(t *testing.T) {
 			former.cut()
 			if tc.hasEnded {
 				old.setReceived(1)
-				old.leave(End{}) // this can't be written now
+				old.leave(End{}) // cannot be written yet
 			}
 			if found := next.connect(s.stores[1]); !found.Interrupted {
 				t.Errorf("%+v: got %+v, want Interrupted", tc, found)
@@ -40,7 +41,7 @@ func TestFormerGatewayKeepsNewerSession(t *testing.T) {
 			if tc.saves {
 				errOld, errNext := former.Save(t.Context(), old.Key, old.session), s.stores[1].Save(t.Context(), next.Key, next.session)
 				if !errors.Is(errOld, errElsewhere) || errNext != nil {
-					t.Errorf("Save returns %v and %v, want errElsewhere at the former gateway only", errOld, errNext)
+					t.Errorf("Save returned %v and %v, want errElsewhere on the previous gateway only", errOld, errNext)
 				}
 			}
 			time.Sleep(time.Minute)
@@ -48,7 +49,7 @@ func TestFormerGatewayKeepsNewerSession(t *testing.T) {
 			wantSession(t, next.connect(s.stores[2]), 7)
 			s.wantWills()
 			if !old.conn.hasEnded() {
-				t.Errorf("%+v: the old connection has not ended", tc)
+				t.Errorf("%+v: the old connection was not closed", tc)
 			}
 			time.Sleep(time.Second)
 			wantSession(t, next.connect(former), 7)
@@ -56,9 +57,8 @@ func TestFormerGatewayKeepsNewerSession(t *testing.T) {
 	}
 }
 
-// Two clients stay connected to a gateway that the others have declared dead. When the gateway is
-// back, the client whose will was published has to connect again. The client without a will stays
-// connected.
+// Two clients stay connected to a gateway that the others have declared dead. When the gateway rejoins, the
+// client whose will was published must reconnect. The client without a will stays connected.
 func TestClientsOfReturningGateway(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		d, quiet := s.device("valve", 3600).withWill("gone", 0), s.device("quiet", 3600)
@@ -72,7 +72,7 @@ func TestClientsOfReturningGateway(t *testing.T) {
 		s.stores[0].heal()
 		time.Sleep(time.Minute)
 		if !d.conn.hasEnded() || quiet.conn.hasEnded() {
-			t.Errorf("ended connections: with a will %v, without %v, want true and false", d.conn.hasEnded(), quiet.conn.hasEnded())
+			t.Errorf("closed connections: with a will %v, without %v, want true and false", d.conn.hasEnded(), quiet.conn.hasEnded())
 		}
 		quiet.setReceived(7)
 		wantSession(t, quiet.connect(s.stores[1]), 7)
@@ -80,7 +80,7 @@ func TestClientsOfReturningGateway(t *testing.T) {
 	})
 }
 
-// Sessions expire by the clock of the site, which continues when all gateways restart.
+// Sessions expire by the site clock, which survives a restart of all gateways.
 func TestSessionExpiresBySiteClock(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		d := s.device("d", 1800)
@@ -109,8 +109,8 @@ func TestSessionExpiresBySiteClock(t *testing.T) {
 	})
 }
 
-// When the table is full, new clients can connect, but their sessions end with the connection.
-// Sessions in the table stay.
+// When the table is full, new clients can still connect, but their sessions end with the connection. Sessions
+// already in the table are kept.
 func TestFullTable(t *testing.T) {
 	inGateway(t, 8<<10, func(t *testing.T, s *site) {
 		st := s.stores[0]
@@ -125,7 +125,7 @@ func TestFullTable(t *testing.T) {
 				break
 			}
 			if i == 1000 {
-				t.Fatal("the table has room for 1,000 sessions, want fewer")
+				t.Fatal("the table has space for 1,000 sessions, want fewer")
 			}
 		}
 		if st.Problem() == "" {
@@ -149,7 +149,7 @@ func TestFullTable(t *testing.T) {
 	})
 }
 
-// Many devices connect at once, as after a power cut. Their new sessions are written together.
+// Many devices connect simultaneously, as after a power failure. Their new sessions are written together.
 func TestNewSessionsShareCommits(t *testing.T) {
 	inGateway(t, 0, func(t *testing.T, s *site) {
 		st := s.stores[0]
@@ -169,7 +169,7 @@ func TestNewSessionsShareCommits(t *testing.T) {
 	})
 }
 
-// The table has room for the devices of a large site.
+// The table is large enough for the devices of a large site.
 func TestTableBytes(t *testing.T) {
 	positions := map[metadata.PartitionID]int64{}
 	for p := range int32(12) {
@@ -197,8 +197,8 @@ func TestTableBytes(t *testing.T) {
 	}
 }
 
-// Clients connect to a gateway that is disconnected from the site. When it is connected again, the
-// other gateways get their sessions.
+// Clients connect to a gateway that is disconnected from the site. When it rejoins, the other gateways
+// receive their sessions.
 func TestSessionsAreWrittenAfterReconnect(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		st := s.stores[0]
@@ -209,7 +209,7 @@ func TestSessionsAreWrittenAfterReconnect(t *testing.T) {
 		began := time.Now()
 		second.connect(st)
 		if took := time.Since(began); took > 0 {
-			t.Errorf("the second client has waited for %s, want 0", took)
+			t.Errorf("the second client waited for %s, want 0", took)
 		}
 		time.Sleep(time.Minute)
 		if st.Problem() == "" {
@@ -221,13 +221,13 @@ func TestSessionsAreWrittenAfterReconnect(t *testing.T) {
 			t.Errorf("the problem is still %q", p)
 		}
 		if first.connect(s.stores[1]) == nil || second.connect(s.stores[2]) == nil {
-			t.Error("a session is lost")
+			t.Error("a session was lost")
 		}
 	})
 }
 
-// While no will can be stored, a device connects again and again. Only the last will of its former
-// connections is retried, not all of them. The attempts end when the gateway stops.
+// A device reconnects repeatedly while wills cannot be stored. Only the will of its most recent previous
+// connection is retried, and the retries stop when the gateway does.
 func TestOnlyLastWillIsRetried(t *testing.T) {
 	inGateway(t, 0, func(t *testing.T, s *site) {
 		st := s.stores[0]
@@ -254,7 +254,7 @@ func TestOnlyLastWillIsRetried(t *testing.T) {
 		before := s.attempts.Load()
 		time.Sleep(time.Minute)
 		if n := s.attempts.Load() - before; n > 0 {
-			t.Errorf("%d attempts after the end, want 0", n)
+			t.Errorf("%d attempts after shutdown, want 0", n)
 		}
 	})
 }

@@ -8,31 +8,33 @@ import (
 	"cistern/segstore/table"
 )
 
-// Parts of the table. Above them, the holder with the most gives way. The rest is for processes, and for the entries of
-// other holders until the room is free.
+// Fractions of the table above which the principal that uses the most is throttled or evicted. The remainder
+// is headroom for process entries, and for other principals' entries until space has been freed.
 const (
 	newPart    = 0.9  // for new entries
 	growthPart = 0.95 // for entries that grow
-	sparePart  = 32   // so many searches free the whole table
+	sparePart  = 32   // an eviction pass frees up to 1/sparePart of the table in addition
 )
 
 var (
 	errShare = fmt.Errorf("%w, and its user or address has the most sessions", table.ErrFull)
 )
 
-// Classes of a holder's sessions. The higher class gives way first, and in a class the newest session.
+// Eviction classes for a principal's sessions. The highest class is evicted first and, within a class, the
+// newest session.
 const (
 	rankUsed      = iota << 60
-	rankWanted    // the entry that needs room
-	rankAbandoned // its client has never come back, as those with a new id at each start
+	rankWanted    // the entry that needs space
+	rankAbandoned // its client has never reconnected, like clients that pick a new ID on every start
 )
 
 func newLimit(thing string, bytesMax int, report func(quota.Shortage)) quota.Limit {
 	return quota.Limit{Thing: fmt.Sprintf("%s (%s)", thing, human.Bytes(int64(bytesMax))), Spare: int64(bytesMax / sparePart), Report: report}
 }
 
-// admit returns an error if the entry of a client may not change from old to value. It may end other sessions for room.
-// used has the bytes of the table, with the changes that are about to be written. mu is held.
+// admit returns an error if a client's entry may not change from old to value. It may evict other sessions to
+// make space. used is the size of the table, including the changes that are about to be written. d.mu must be
+// held.
 func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
 	growth, part := table.SizeOf(cl.id, value)-table.SizeOf(cl.id, old), newPart
 	if growth <= 0 {
@@ -56,8 +58,8 @@ func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
 	return nil
 }
 
-// claim returns the claim of a value in the table. It returns false if the value is no session, or is about to be removed.
-// Its End lowers used. mu is held.
+// claim returns the quota claim for a table value. It returns false if the value is not a session or is about
+// to be removed. The claim's End function decreases used. d.mu must be held.
 func (d *Durable) claim(id string, value []byte, used *int) (quota.Claim, bool) {
 	stored, _ := decodeEntry(value)
 	e := d.orOwn(id, stored)
@@ -74,23 +76,23 @@ func (d *Durable) claim(id string, value []byte, used *int) (quota.Claim, bool) 
 	}}, true
 }
 
-// giveWay ends the session of a client, and its connection. mu is held.
+// giveWay evicts a client by ending its session and closing its connection. d.mu must be held.
 func (d *Durable) giveWay(id string, isConnected bool) {
 	d.refused.note(id, errShare)
 	if cl := d.clients[id]; cl != nil && cl.conn != nil {
 		cl.entry.State, cl.entry.Expiry = nil, 0
 		d.change(cl)
-		go cl.conn.GiveWay() // in a goroutine, since it locks the connection
+		go cl.conn.GiveWay() // in a goroutine because it locks the connection
 		return
 	}
 	if cl, _, _ := d.endSession(id); cl != nil && !isConnected {
-		cl.entry.Expiry = 0 // no gateway has to read of the end, so the entry is removed at once
+		cl.entry.Expiry = 0 // no gateway needs to learn that the session ended, so remove the entry immediately
 		delete(d.due, id)
 	}
 }
 
-// trimOwners deletes client ids of the holder with the most, if Config.IDOwners is nearly full. Those in regular
-// use give way last.
+// trimOwners evicts client IDs of the principal that has the most, if Config.IDOwners is nearly full. IDs in
+// regular use are evicted last.
 func (d *Durable) trimOwners() (changes []table.Change) {
 	used, bytesMax := d.c.IDOwners.Usage()
 	limit := newLimit("client ids", bytesMax, d.c.Report)

@@ -6,25 +6,25 @@ import (
 	"time"
 )
 
-// Memory is a Store without flash: all sessions end with the process. The zero value has no
-// sessions.
+// Memory is a Store that keeps sessions in memory only, so they do not survive a restart. The zero value is
+// an empty store.
 type Memory struct {
 	Publish Publish // publishes wills; if nil, they are dropped
 
 	mu   sync.Mutex
 	all  map[string]*memorySession // by session key
-	keys keyIndex                  // of all
+	keys keyIndex                  // indexes all
 }
 
 // memorySession is a session in memory.
 type memorySession struct {
 	client Client
-	isAway bool // the connection has ended
-	ended  bool // the session has ended, but not the delay of the will
+	isAway bool // the connection has closed
+	ended  bool // the session has ended, but the will delay has not elapsed
 	taken  bool // see End.TakenOver
 	state  *State
-	expiry *time.Timer // ends the session; nil while the client is connected, and with Forever
-	will   *time.Timer // publishes the will; nil while the client is connected, and without a will
+	expiry *time.Timer // expires the session; nil while the client is connected, or with Forever
+	will   *time.Timer // publishes the will; nil while the client is connected, or if there is no will
 }
 
 // Keys implements Store.
@@ -63,8 +63,8 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 	if old.expiry != nil {
 		old.expiry.Stop()
 	}
-	// A will that waits for its delay is dropped, unless c has taken over the last connection and
-	// ends its session: see End.
+	// A will that is waiting out its delay is discarded, unless c has taken over the last connection and is
+	// ending its session; see End.
 	if old.will != nil && old.will.Stop() && old.taken && c.CleanStart {
 		m.publish(&old.client)
 	}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A goroutine of a connection may call Save after the connection has ended.
+// A connection's goroutine may call Save after the connection has closed.
 func TestMemoryIgnoresLateSave(t *testing.T) {
 	var m Memory
 	c, last := &Client{Key: "a", Expiry: Forever}, &State{Number: 2}
@@ -16,6 +16,6 @@ func TestMemoryIgnoresLateSave(t *testing.T) {
 	m.Save(t.Context(), c.Key, func() *State { return nil })
 	m.Save(ended, c.Key, func() *State { return &State{Number: 1} })
 	if got, err := m.Open(t.Context(), c); got != last || err != nil {
-		t.Errorf("Open returns %+v, %v, want %+v", got, err, last)
+		t.Errorf("Open returned %+v, %v, want %+v", got, err, last)
 	}
 }

@@ -9,10 +9,9 @@ import (
 	"time"
 )
 
-// Devices connect to random gateways of a site. Gateways stop, lose their power, or are
-// disconnected, one at a time. Each device counts the changes of its session. It always gets a
-// session with all changes that were saved. Its will is published if the device did not come back
-// in time, and only then.
+// Devices connect to random gateways of a site, while one gateway at a time stops, loses power or is
+// disconnected. Each device counts the changes to its session, and must always get back a session with every
+// change that was saved. Its will is published if and only if it does not reconnect in time.
 func TestModel(t *testing.T) {
 	seeds := uint64(20)
 	if testing.Short() {
@@ -25,14 +24,14 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// modelDevice is a device, with the session and the wills that the test expects.
+// modelDevice is a device, along with the session and wills that the test expects for it.
 type modelDevice struct {
 	*device
-	at       *store    // the gateway to which it is connected; nil if it has disconnected
-	lost     time.Time // when that gateway broke down; zero if it works
-	isBroken bool      // the connection has broken with the gateway
-	count    uint16    // changes of its session
-	saved    uint16    // changes that can't be lost any more
+	at       *store    // the gateway that it is connected to; nil if it has disconnected
+	lost     time.Time // when that gateway failed; zero if it is healthy
+	isBroken bool      // the connection failed along with the gateway
+	count    uint16    // number of changes to its session
+	saved    uint16    // number of changes that can no longer be lost
 	exists   bool      // it has a session
 	will     string    // the will of its connection
 }
@@ -42,10 +41,10 @@ type model struct {
 	t        *testing.T
 	rng      *rand.Rand
 	devices  []*modelDevice
-	broken   *store   // the gateway that does not work; nil if all work
-	isCut    bool     // it runs, but is disconnected
+	broken   *store   // the failed gateway; nil if all are healthy
+	isCut    bool     // it is running but disconnected
 	wills    int      // number of the last will
-	wanted   []string // wills that have to be published
+	wanted   []string // wills that must be published
 	unwanted []string // wills that must not be published
 }
 
@@ -89,11 +88,11 @@ func (m *model) step() {
 			m.connect(d, st)
 		}
 	case d.at == nil || !d.lost.IsZero():
-	case kind < 11: // it disconnects
+	case kind < 11: // it disconnects cleanly
 		d.leave(End{})
 		m.unwanted = append(m.unwanted, d.will)
 		d.at, d.saved = nil, d.count
-	case kind < 13: // it disappears
+	case kind < 13: // it drops the connection
 		d.leave(End{Will: true})
 		m.wanted = append(m.wanted, d.will)
 		d.at, d.saved = nil, d.count
@@ -110,7 +109,7 @@ func (m *model) step() {
 	}
 }
 
-// connect connects a device, and compares the session that it finds.
+// connect connects a device and checks the session that it gets.
 func (m *model) connect(d *modelDevice, st *store) {
 	wasAt, will := d.at, d.will
 	m.t.Logf("%s: %s connects to %s, was connected %v, %d of %d changes are saved", time.Now().Format("05.000"), d.Key, st.gateway.Name, wasAt != nil, d.saved, d.count)
@@ -118,22 +117,22 @@ func (m *model) connect(d *modelDevice, st *store) {
 	m.wills++
 	d.will = fmt.Sprintf("%s/%d", d.Key, m.wills)
 	d.withWill(d.will, 0)
-	if wasAt == st { // the server ends the former connection first
+	if wasAt == st { // the server closes the previous connection first
 		d.leave(End{Will: true, TakenOver: true})
 	}
 	if wasAt != nil && wasAt != m.broken && d.lost.IsZero() {
-		d.saved = d.count // the former gateway sends the session
+		d.saved = d.count // the previous gateway hands over the session
 	}
 	found := d.connect(st)
 	if (found != nil) != (d.exists && !d.CleanStart) {
-		m.t.Fatalf("%s at %s: got session %+v, want one: %v", d.Key, st.gateway.Name, found, d.exists && !d.CleanStart)
+		m.t.Fatalf("%s on %s: got session %+v, want one: %v", d.Key, st.gateway.Name, found, d.exists && !d.CleanStart)
 	}
 	change := uint16(0)
 	if found != nil && len(found.Received) > 0 {
 		change = found.Received[0].PacketID
 	}
 	if found != nil && (change < d.saved || change > d.count) {
-		m.t.Fatalf("%s at %s: got the session after change %d, want %d to %d", d.Key, st.gateway.Name, change, d.saved, d.count)
+		m.t.Fatalf("%s on %s: got the session after change %d, want %d to %d", d.Key, st.gateway.Name, change, d.saved, d.count)
 	}
 	if found == nil {
 		change = 0
@@ -180,8 +179,8 @@ func (m *model) breakDown(st *store) {
 	}
 }
 
-// repair starts or connects the gateway again. If it was only disconnected, it may still have its
-// connections.
+// repair restarts or reconnects the failed gateway. If it was only disconnected, its client connections may
+// still be open.
 func (m *model) repair() {
 	if m.broken == nil {
 		return

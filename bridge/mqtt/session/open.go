@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	flashWait    = 3 * time.Second       // for a new session to be on flash
-	answerWait   = time.Second           // for the former gateway to send the session
-	catchUpPause = 50 * time.Millisecond // between checks whether the table here has caught up
-	keepAnswer   = 10 * time.Second      // how long a gateway keeps a session in memory after its client has left
-	keepEnded    = 10 * time.Minute      // how long the entry of an ended session stays if another gateway may still write an old one
+	flashWait    = 3 * time.Second       // how long to wait for a new session to reach the disk
+	answerWait   = time.Second           // how long to wait for the previous gateway to hand over the session
+	catchUpPause = 50 * time.Millisecond // how often to check whether the local table has caught up
+	keepAnswer   = 10 * time.Second      // how long a gateway keeps a session in memory after its client disconnects
+	keepEnded    = 10 * time.Minute      // how long an ended session's entry is kept if another gateway may still write a stale one
 )
 
 // Open implements Store.
@@ -52,7 +52,7 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	}
 	if old == nil && c.Expiry == 0 && c.Will == nil {
 		d.mu.Unlock()
-		return nil, nil // without a session and a will, there is no entry
+		return nil, nil // no entry is needed without a session or a will
 	}
 	isUnsaved := d.hasUnsavedSubscriptions(c.Key)
 	cl := d.connect(c, old, state)
@@ -83,7 +83,8 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	return nil, nil
 }
 
-// awaitTakeover waits while a connection to another gateway keeps the client id: see TakeoverPause.
+// awaitTakeover waits while a connection to another gateway is entitled to keep the client ID; see
+// TakeoverPause.
 func (d *Durable) awaitTakeover(ctx context.Context, c *Client) error {
 	for range TakeoverPause / catchUpPause {
 		d.mu.Lock()
@@ -100,8 +101,8 @@ func (d *Durable) awaitTakeover(ctx context.Context, c *Client) error {
 	return nil
 }
 
-// newest returns the last entry that another gateway has saved for a client that continues its session, or nil. The
-// client may have seen its effects before this gateway knows that the entry is confirmed.
+// newest returns the last entry that another gateway saved for a client that is resuming its session, or nil.
+// The client may have seen the entry's effects before this gateway knows that it has been acknowledged.
 func (d *Durable) newest(ctx context.Context, c *Client) *entry {
 	if c.CleanStart {
 		return nil
@@ -113,7 +114,8 @@ func (d *Durable) newest(ctx context.Context, c *Client) *entry {
 	return e
 }
 
-// hasUnsavedSubscriptions reports whether a client has subscriptions that only the memory of this gateway has. mu is held.
+// hasUnsavedSubscriptions reports whether a client has subscriptions that exist only in this gateway's
+// memory. d.mu must be held.
 func (d *Durable) hasUnsavedSubscriptions(id string) bool {
 	cl := d.clients[id]
 	if cl == nil || cl.kept() == cl.changes {
@@ -134,14 +136,14 @@ func subscriptionsOf(e *entry) []packet.Subscription {
 	return nil
 }
 
-// isElsewhere reports whether a client is connected to another gateway that is alive. mu is held.
+// isElsewhere reports whether a client is connected to another live gateway. d.mu must be held.
 func (d *Durable) isElsewhere(e *entry) bool {
 	return e != nil && e.Connected && e.Process != d.process && !d.isDead(e.Process)
 }
 
-// publishesWill reports whether the old will of a client has to be published although the client
-// connects now: it is due, or the new connection ends both the old connection and its session. mu
-// is held.
+// publishesWill reports whether a client's previous will must be published even though the client is
+// connecting. That is the case if the will is already due, or if the new connection ends both the old
+// connection and its session. d.mu must be held.
 func (d *Durable) publishesWill(c *Client, old *entry, state []byte) bool {
 	if old == nil || old.Will == nil {
 		return false
@@ -154,7 +156,7 @@ func (d *Durable) publishesWill(c *Client, old *entry, state []byte) bool {
 	return isTaken && (c.CleanStart || state == nil) || !old.Connected && d.clock.now() >= old.EndedAt+old.WillDelay
 }
 
-// sessionOf returns the session of an entry, or nil if it has none or has ended. mu is held.
+// sessionOf returns an entry's session, or nil if it has none or the session has expired. d.mu must be held.
 func (d *Durable) sessionOf(e *entry) []byte {
 	switch {
 	case e == nil || e.State == nil:
@@ -167,8 +169,8 @@ func (d *Durable) sessionOf(e *entry) []byte {
 	return e.State
 }
 
-// connect creates the entry of a client that connects to this gateway. old is its former entry.
-// state is its session, or nil for a new one. mu is held.
+// connect creates the entry for a client that is connecting to this gateway. old is its previous entry, and
+// state is its session, or nil for a new one. d.mu must be held.
 func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
 	e := entry{Process: d.process, Connected: true, Expiry: c.Expiry, Owner: c.Owner, Will: encodeWill(c.Will), State: state}
 	c.TookOver = c.TookOver || d.isElsewhere(old)
@@ -196,8 +198,8 @@ func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
 	return cl
 }
 
-// awaitAnswer waits until the former gateway sends the session. After answerWait, the client
-// continues with the session that was written last.
+// awaitAnswer waits for the previous gateway to hand over the session. After answerWait, the client resumes
+// the most recently written session instead.
 func (d *Durable) awaitAnswer(ctx context.Context, cl *client, answer chan *entry) {
 	var e *entry
 	select {
@@ -209,14 +211,15 @@ func (d *Durable) awaitAnswer(ctx context.Context, cl *client, answer chan *entr
 	defer d.mu.Unlock()
 	cl.answer = nil
 	if e == nil {
-		d.change(cl) // with a newer version than a late answer
+		d.change(cl) // bump the version so that a late handover is ignored
 		return
 	}
 	cl.entry = *e
 }
 
-// awaitNew waits until a new session is on flash, but at most flashWait, counted from the stall
-// of the table unless the session can be parked. If the table has no room, the session ends with the connection.
+// awaitNew waits up to flashWait for a new session to reach the disk. If the table is stalled and the session
+// cannot be parked, the timeout is measured from the start of the stall. If the table has no space, the
+// session lasts only as long as the connection.
 func (d *Durable) awaitNew(ctx context.Context, cl *client, number int) {
 	timeout, mayPark := flashWait, d.c.Parked != nil && d.c.MayPark()
 	d.mu.Lock()
@@ -236,7 +239,7 @@ func (d *Durable) awaitNew(ctx context.Context, cl *client, number int) {
 	cl.entry.Expiry, cl.entry.State = 0, nil
 }
 
-var errElsewhere = errors.New("the client is not connected here any more")
+var errElsewhere = errors.New("the client is no longer connected to this gateway")
 
 // Save implements Store.
 func (d *Durable) Save(ctx context.Context, id string, state func() *State) error {
@@ -256,7 +259,8 @@ func (d *Durable) Save(ctx context.Context, id string, state func() *State) erro
 	return d.checkNotMoved(ctx, cl, saved)
 }
 
-// setState replaces the session of a connected client. It returns the number and the version of the change, or 0.
+// setState replaces a connected client's session. It returns the sequence number and version of the change,
+// or 0 if nothing changed.
 func (d *Durable) setState(ctx context.Context, cl *client, state func() *State) (number int, v version, err error) {
 	cl.saving.Lock()
 	defer cl.saving.Unlock()
@@ -277,7 +281,7 @@ func (d *Durable) setState(ctx context.Context, cl *client, state func() *State)
 }
 
 // checkNotMoved returns an error if the client is connected to another gateway. A gateway that was
-// disconnected has the current entry again when its table has the version that it has saved, or a newer one.
+// disconnected knows that it has the current entry once its table holds the saved version or a newer one.
 func (d *Durable) checkNotMoved(ctx context.Context, cl *client, saved version) error {
 	for {
 		d.mu.Lock()
@@ -306,7 +310,7 @@ func (d *Durable) Close(id string, end End) {
 		return
 	}
 	cl.conn, cl.isTaken = nil, end.TakenOver
-	if cl.entry.Expiry == 0 { // the session may have given way
+	if cl.entry.Expiry == 0 { // the session may have been evicted
 		end.Expiry = 0
 	}
 	var state []byte
@@ -342,10 +346,10 @@ func (d *Durable) Close(id string, end End) {
 			e.Expiry = uint32(keepEnded / time.Second)
 		}
 	}
-	d.handleAway(cl) // unlocks mu
+	d.handleAway(cl) // unlocks d.mu
 }
 
-// handOver sends the session of a client to the gateway to which it is connected now. mu is held.
+// handOver sends a client's session to the gateway that it is now connected to. d.mu must be held.
 func (d *Durable) handOver(cl *client, to *entry, state []byte) {
 	e := *to
 	e.step = stepAnswer

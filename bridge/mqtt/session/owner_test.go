@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/table/tabletest"
 )
 
-// Open rejects another user with the same session key at all gateways, while the owner is
-// connected, and while it is away.
+// Open rejects another user with the same session key on every gateway, whether the owner is connected or
+// offline.
 func TestOtherUserIsRefused(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		d := s.device("valve", 3600)
@@ -30,7 +30,7 @@ func TestOtherUserIsRefused(t *testing.T) {
 			for i, st := range s.stores {
 				var owner *OwnerError
 				if err := try(st, i%2 == 0); !errors.As(err, &owner) || owner.Owner != adam {
-					t.Errorf("%s, gateway %d: got %v, want an OwnerError of adam", state, i+1, err)
+					t.Errorf("%s, gateway %d: got %v, want an OwnerError for adam", state, i+1, err)
 				}
 			}
 			d.leave(End{})
@@ -39,12 +39,13 @@ func TestOtherUserIsRefused(t *testing.T) {
 		d.connect(s.stores[1])
 		d.leave(End{})
 		if err := try(s.stores[2], false); err != nil {
-			t.Errorf("after the end of the session: %v", err)
+			t.Errorf("after the session ended: %v", err)
 		}
 	})
 }
 
-// Two devices with one client id are at different gateways. Each keeps the id for a second. A device that moves does not wait.
+// Two devices with the same client ID connect to different gateways. Each keeps the ID for a second. A device
+// that merely moves does not have to wait.
 func TestSharedClientIDIsSlowedDown(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		connect := func(d *device, at int, waits bool) {
@@ -53,7 +54,7 @@ func TestSharedClientIDIsSlowedDown(t *testing.T) {
 			began := time.Now()
 			d.connect(s.stores[at])
 			if got := time.Since(began); got >= TakeoverPause/2 != waits {
-				t.Errorf("gateway %d: connected after %s, want a pause: %v", at+1, got, waits)
+				t.Errorf("gateway %d: connected after %s, want a delay: %v", at+1, got, waits)
 			}
 		}
 		a, b := s.device("valve", 3600), s.device("valve", 3600)
@@ -66,7 +67,7 @@ func TestSharedClientIDIsSlowedDown(t *testing.T) {
 	})
 }
 
-// Config.Expiry ends sessions of MQTT 3, also after a restart. Those of MQTT 5 have their own expiry.
+// Config.Expiry expires MQTT 3 sessions, even across a restart. MQTT 5 sessions have their own expiry.
 func TestExpiryOfMQTT3(t *testing.T) {
 	inGateway(t, 0, func(t *testing.T, s *site) {
 		st := s.stores[0]
@@ -85,12 +86,13 @@ func TestExpiryOfMQTT3(t *testing.T) {
 			}
 		}
 		if old.connect(st) != nil || own.connect(st) == nil {
-			t.Error("the wrong session has ended")
+			t.Error("the wrong session expired")
 		}
 	})
 }
 
-// Forget ends a session at any gateway, whether its client is away or connected to another one. The will is dropped.
+// Forget ends a session from any gateway, whether its client is offline or connected to another one. The will
+// is discarded.
 func TestForget(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		for _, isAway := range []bool{true, false} {
@@ -109,7 +111,7 @@ func TestForget(t *testing.T) {
 				t.Errorf("the second time: got %v, want ErrUnknownClient", err)
 			}
 			if !d.conn.hasEnded() || d.connect(s.stores[0]) != nil {
-				t.Errorf("away %v: the connection or the session has not ended", isAway)
+				t.Errorf("offline %v: the connection or the session has not ended", isAway)
 			}
 			d.leave(End{})
 		}
@@ -117,7 +119,7 @@ func TestForget(t *testing.T) {
 	})
 }
 
-// runOwners returns stores that have only the table of id owners, one for each gateway of a new site.
+// runOwners returns one store for each gateway of a new site, with only the table of ID owners.
 func runOwners(t *testing.T, gateways int) (*tabletest.Site, []*Durable) {
 	s := tabletest.New(t, gateways, table.Config{Name: "publishers"})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -137,7 +139,8 @@ func runOwners(t *testing.T, gateways int) (*tabletest.Site, []*Durable) {
 	return s, stores
 }
 
-// All gateways know the first user of a client id. It stays the owner while it uses the id, costs few writes, and expires in the end.
+// All gateways know the first user of a client ID. That user remains the owner while it uses the ID, at the
+// cost of few writes, and eventually expires.
 func TestIDOwners(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, stores := runOwners(t, 2)
@@ -145,7 +148,7 @@ func TestIDOwners(t *testing.T) {
 		for _, step := range []struct {
 			after                time.Duration
 			user, replaces, want string // user is "" for no claim
-			writes               int64  // in all
+			writes               int64  // cumulative
 		}{
 			{0, "adam", "", "adam", 1},
 			{0, "eve", "", "adam", 1},
@@ -174,7 +177,8 @@ func TestIDOwners(t *testing.T) {
 	})
 }
 
-// A gateway that is cut off does not know that an id has got an owner. Its own claim does not replace that owner later.
+// A partitioned gateway does not know that an ID has gained an owner. Its own claim must not replace that
+// owner later.
 func TestLateClaimLoses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, stores := runOwners(t, 3)
@@ -200,14 +204,14 @@ func TestLateClaimLoses(t *testing.T) {
 		writing.Wait()
 		for _, d := range []*Durable{d, stores[(late+1)%3]} {
 			if o, _ := d.IDOwner("valve"); o.User != "adam" {
-				t.Errorf("got the owner %q, want adam", o.User)
+				t.Errorf("got owner %q, want adam", o.User)
 			}
 		}
 	})
 }
 
-// Two users connect with one client id at the same moment, at two gateways, one of which is cut off. Both keep their sessions, and
-// nothing that leaves the package has a session key.
+// Two users connect with the same client ID at the same moment, on two gateways, one of which is partitioned.
+// Both keep their sessions, and session keys never leak out of the package.
 func TestOneClientIDAtTwoGateways(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.mayPark.Store(true)
@@ -225,7 +229,7 @@ func TestOneClientIDAtTwoGateways(t *testing.T) {
 		s.stores[1].heal()
 		time.Sleep(time.Minute)
 		if devices[0].conn.hasEnded() || devices[1].conn.hasEnded() {
-			t.Error("a connection has ended")
+			t.Error("a connection was closed")
 		}
 		devices[1].leave(End{})
 		time.Sleep(time.Second)
@@ -240,20 +244,20 @@ func TestOneClientIDAtTwoGateways(t *testing.T) {
 			got = append(got, x.Client+" "+x.Owner.User+" "+x.State.Subscriptions[0].Filter)
 		}
 		if want := []string{"valve adam adam/set", "valve eve eve/set"}; !slices.Equal(got, want) {
-			t.Errorf("got the sessions %q, want %q", got, want)
+			t.Errorf("got sessions %q, want %q", got, want)
 		}
 		want := []KeyUse{{devices[0].Key, devices[0].Owner, true}, {devices[1].Key, devices[1].Owner, false}}
 		if uses, _ := st.Keys(t.Context(), "valve"); !slices.Equal(uses, want) {
-			t.Errorf("got the keys %+v, want %+v", uses, want)
+			t.Errorf("got keys %+v, want %+v", uses, want)
 		}
 		if away := slices.Collect(st.Away()); len(away) != 1 || away[0].Client != "valve" {
-			t.Errorf("got %+v, want one client that is away, with the plain id", away)
+			t.Errorf("got %+v, want one offline client with the plain ID", away)
 		}
 		if o, _ := st.IDOwner("valve"); o.User != "adam" {
 			t.Errorf("without a registered owner: got %q, want a user with a session", o.User)
 		}
 		if st.hasExpired("valve", idOwner{Owner: Owner{User: "eve"}}, never) {
-			t.Error("an owner with a session expires")
+			t.Error("an owner with a session expired")
 		}
 
 		if err := st.Forget(t.Context(), "valve"); err != nil {

@@ -8,10 +8,10 @@ import (
 	"cistern/segstore/table"
 )
 
-// stallTime is the time after which a write to the table counts as stalled.
+// stallTime is how long a table write may take before it is considered stalled.
 const stallTime = 500 * time.Millisecond
 
-// noteStall notes that the table does not take entries now. mu is held.
+// noteStall records that the table is not accepting writes. d.mu must be held.
 func (d *Durable) noteStall() {
 	if d.stalledAt.IsZero() {
 		d.stalledAt = time.Now()
@@ -19,7 +19,7 @@ func (d *Durable) noteStall() {
 	retry.Wake(d.parkWork)
 }
 
-// watchWrite calls noteStall after stallTime, unless end is called before.
+// watchWrite calls noteStall after stallTime, unless the returned function is called first.
 func (d *Durable) watchWrite() (end func()) {
 	isOver := false
 	timer := time.AfterFunc(stallTime, func() {
@@ -37,7 +37,7 @@ func (d *Durable) watchWrite() (end func()) {
 	}
 }
 
-// park updates Config.Parked until ctx ends.
+// park keeps Config.Parked up to date until ctx is canceled.
 func (d *Durable) park(ctx context.Context) {
 	for d.c.Parked != nil && retry.Await(ctx, d.parkWork) == nil {
 		clients, numbers, changes := d.takeUnparked(d.c.MayPark())
@@ -47,7 +47,7 @@ func (d *Durable) park(ctx context.Context) {
 		d.c.Parked.PutAll(ctx, changes)
 		d.mu.Lock()
 		for i, cl := range clients {
-			if changes[i].Err == nil { // after an error, tick calls for another attempt
+			if changes[i].Err == nil { // after an error, tick triggers another attempt
 				cl.parked = numbers[i]
 				cl.notify()
 			}
@@ -56,8 +56,8 @@ func (d *Durable) park(ctx context.Context) {
 	}
 }
 
-// takeUnparked returns the changes that are due in Config.Parked: first the entries of the clients, with the numbers of
-// their changes, then the deletions of entries that the site has now.
+// takeUnparked returns the pending changes to Config.Parked. The clients' entries come first, with the
+// sequence numbers of their changes, followed by deletions of the entries that have reached the site's table.
 func (d *Durable) takeUnparked(mayPark bool) (clients []*client, numbers []int, changes []table.Change) {
 	isCommitted := d.c.Table.IsCommitted()
 	d.mu.Lock()
@@ -71,7 +71,7 @@ func (d *Durable) takeUnparked(mayPark bool) (clients []*client, numbers []int, 
 		}
 	}
 	for id := range d.c.Parked.Range("") {
-		isObsolete := isCommitted // the table has replaced the entry
+		isObsolete := isCommitted // the entry has been superseded in the table
 		if cl := d.clients[id]; cl != nil {
 			isObsolete = cl.written == cl.changes || cl.written >= cl.parked && d.stalledAt.IsZero()
 		}
@@ -82,7 +82,8 @@ func (d *Durable) takeUnparked(mayPark bool) (clients []*client, numbers []int, 
 	return clients, numbers, changes
 }
 
-// hasSession reports whether a client has a session, or has ended one that is still on flash. mu is held.
+// hasSession reports whether a client has a session, or has ended one that is still on disk. d.mu must be
+// held.
 func (d *Durable) hasSession(cl *client) bool {
 	if cl.entry.State != nil || cl.parked > cl.written {
 		return true
@@ -91,7 +92,7 @@ func (d *Durable) hasSession(cl *client) bool {
 	return ok && e.State != nil
 }
 
-// loadParked continues with the entries that an earlier process has parked.
+// loadParked restores the entries that an earlier process parked.
 func (d *Durable) loadParked() {
 	isCommitted := d.c.Table.IsCommitted()
 	for id, value := range d.c.Parked.Range("") {
@@ -100,7 +101,8 @@ func (d *Durable) loadParked() {
 			e = &entry{}
 			e.version, _, _ = splitVersion(value)
 		}
-		// A previous leader also has the entry in its replica of the table, which may be truncated when the site is back.
+		// A previous leader also has the entry in its replica of the table, but that replica may be truncated
+		// when the site is reachable again.
 		if stored, ok := d.stored(id); ok && !stored.isOlder(e.version) && isCommitted {
 			continue
 		}

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// A gateway can't reach the table, but may park. Sessions, and the end of a session, are there after a power cut. Later the
-// other gateways have them.
+// A gateway cannot reach the table but is allowed to park. New sessions and ended sessions both survive a
+// power failure, and later reach the other gateways.
 func TestParkedSessions(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.mayPark.Store(true)
@@ -29,7 +29,7 @@ func TestParkedSessions(t *testing.T) {
 		ended.leave(End{})
 		time.Sleep(time.Minute)
 		if p := st.Problem(); p != "" {
-			t.Errorf("got the problem %q, want none", p)
+			t.Errorf("got problem %q, want none", p)
 		}
 		st.crash()
 		s.Start(st.gateway)
@@ -37,7 +37,7 @@ func TestParkedSessions(t *testing.T) {
 		st.start()
 		found := d.connect(st)
 		if wantSession(t, found); found.IsUnsaved {
-			t.Error("a parked session counts as not saved")
+			t.Error("a parked session is reported as unsaved")
 		}
 		d.leave(End{})
 
@@ -49,13 +49,13 @@ func TestParkedSessions(t *testing.T) {
 		wantSession(t, d.connect(s.stores[1]))
 		ended.CleanStart, ended.Expiry = false, Forever
 		if found := ended.connect(s.stores[1]); found != nil {
-			t.Errorf("a session that has ended is back: %+v", found)
+			t.Errorf("an ended session has reappeared: %+v", found)
 		}
 	})
 }
 
-// The leader of the table is cut off. It appends a session to its own replica, parks it, and restarts. The replica is truncated when
-// the site is back, so only the parked entry can keep the session.
+// The table's leader is partitioned. It appends a session to its own replica, parks it, and restarts. The
+// replica is truncated when the partition heals, so only the parked entry can preserve the session.
 func TestParkedSessionSurvivesTruncation(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.mayPark.Store(true)
@@ -79,7 +79,7 @@ func TestParkedSessionSurvivesTruncation(t *testing.T) {
 	})
 }
 
-// A gateway can neither reach the table nor park. Save does not succeed, and Problem names the client within seconds.
+// A gateway can neither reach the table nor park. Save fails, and Problem names the client within seconds.
 func TestUnsavedSessionIsNamed(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		st := s.stores[0]
@@ -90,7 +90,7 @@ func TestUnsavedSessionIsNamed(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*failureMin)
 		defer cancel()
 		if err := st.Save(ctx, d.Key, d.session); err == nil || !strings.Contains(st.Problem(), "valve") {
-			t.Errorf("got the error %v and the problem %q, want an error and the client id", err, st.Problem())
+			t.Errorf("got error %v and problem %q, want an error and the client ID", err, st.Problem())
 		}
 		d.leave(End{})
 		if found := d.connect(st); found == nil || !found.IsUnsaved {

@@ -8,13 +8,13 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// positionsInterval is the time between writes of positions. After a crash, clients get the records
-// of this time again.
+// positionsInterval is how often positions are written. After a crash, clients receive up to this interval's
+// records again.
 const positionsInterval = 10 * time.Second
 
-// savePositions saves the positions of connected clients until ctx ends. Most clients are idle:
-// they have all records. The entry of the process has the positions for all of them. The sessions
-// of the other clients are written one by one.
+// savePositions periodically saves the positions of connected clients until ctx is canceled. Most clients are
+// idle, meaning that they have received all records, so the process's entry holds one set of positions for
+// all of them. The sessions of the other clients are written individually.
 func (d *Durable) savePositions(ctx context.Context) {
 	tick := time.NewTicker(positionsInterval)
 	defer tick.Stop()
@@ -22,7 +22,7 @@ func (d *Durable) savePositions(ctx context.Context) {
 		if d.c.Live == nil {
 			continue
 		}
-		live := storeOffsets(d.c.Live()) // before IsIdle is called, so that idle clients have all these records
+		live := storeOffsets(d.c.Live()) // read before calling IsIdle, so that idle clients have all of these records
 		idle, hasPositions := d.saveClients(ctx)
 		d.mu.Lock()
 		if hasPositions && !bytes.Equal(encode(live), encode(d.positions)) && !d.wouldHideRecords(idle) {
@@ -33,9 +33,9 @@ func (d *Durable) savePositions(ctx context.Context) {
 	}
 }
 
-// wouldHideRecords reports whether a client could miss records after a crash if new positions were
-// written now. This happens if the client is no longer idle, and the table still has it as idle,
-// since its last change could not be written. idle has the connections of idle clients. mu is held.
+// wouldHideRecords reports whether writing new positions now could make a client miss records after a crash.
+// That happens if the client is no longer idle but the table still lists it as idle, because its last change
+// could not be written. idle holds the connections of the idle clients. d.mu must be held.
 func (d *Durable) wouldHideRecords(idle map[*Client]bool) bool {
 	for id, cl := range d.clients {
 		if cl.entry.State == nil || cl.conn != nil && idle[cl.conn] {
@@ -48,8 +48,8 @@ func (d *Durable) wouldHideRecords(idle map[*Client]bool) bool {
 	return false
 }
 
-// saveClients writes the sessions of clients that are not idle, or were not idle the last time. It
-// returns the connections of idle clients, and whether any client has a position.
+// saveClients writes the sessions of clients that are not idle, or were not idle last time. It returns the
+// connections of the idle clients, and whether any client has a position.
 func (d *Durable) saveClients(ctx context.Context) (idle map[*Client]bool, hasPositions bool) {
 	d.mu.Lock()
 	var connected []*client
@@ -71,13 +71,13 @@ func (d *Durable) saveClients(ctx context.Context) (idle map[*Client]bool, hasPo
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	for cl, number := range numbers {
-		_ = d.await(ctx, cl, number) // after an error, the table has the session as it was
+		_ = d.await(ctx, cl, number) // after an error, the table keeps the previous session
 	}
 	return idle, hasPositions
 }
 
-// saveClient writes the session of a client if that is necessary. If the client is idle, it adds
-// the connection to idle. It returns the number of the change, or 0 if there is none.
+// saveClient writes a client's session if necessary, and adds its connection to idle if the client is idle.
+// It returns the sequence number of the change, or 0 if there is none.
 func (d *Durable) saveClient(cl *client, idle map[*Client]bool) (number int, hasPositions bool) {
 	d.mu.Lock()
 	conn, before, wasIdle, state := cl.conn, cl.changes, cl.entry.Idle, cl.entry.State
@@ -99,7 +99,7 @@ func (d *Durable) saveClient(cl *client, idle map[*Client]bool) (number int, has
 	hasPositions = !bytes.Equal(state, noState)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if cl.conn != conn || cl.changes != before { // Save has written the session meanwhile
+	if cl.conn != conn || cl.changes != before { // Save has written the session in the meantime
 		return cl.changes, hasPositions
 	}
 	if isIdle == wasIdle && bytes.Equal(state, cl.entry.State) {
@@ -110,5 +110,5 @@ func (d *Durable) saveClient(cl *client, idle map[*Client]bool) (number int, has
 	return cl.changes, hasPositions
 }
 
-// noState is the session of a client that only publishes.
+// noState is the encoded session of a client that only publishes.
 var noState = encodeState(&State{})

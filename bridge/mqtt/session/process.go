@@ -15,38 +15,39 @@ import (
 	"cistern/segstore/table"
 )
 
-// process is a gateway process that has or had clients. The table has an entry for it, beside those
-// of its clients.
+// process is a gateway process that has or had clients. It has its own table entry, alongside those of its
+// clients.
 type process struct {
 	Gateway string `msgpack:"g"`
-	Started uint64 `msgpack:"s"` // higher than that of earlier processes of the gateway
-	Clock   uint64 `msgpack:"c"` // time of the site when the entry was written
+	Started uint64 `msgpack:"s"` // higher than for any earlier process of the gateway
+	Clock   uint64 `msgpack:"c"` // site time when the entry was written
 
-	// Positions are offsets below which the idle clients of the process have all records.
+	// Positions are the offsets below which the process's idle clients have received all records.
 	Positions []storedOffsets `msgpack:"p,omitempty"`
 
-	isDead bool   // at the last call of findDead
-	diedAt uint64 // when findDead noticed it, by the clock of the site
+	isDead bool   // as of the last call to findDead
+	diedAt uint64 // when findDead noticed it, by the site clock
 }
 
-// processKeys is the prefix of the keys of processes. Client ids have no zero byte.
+// processKeys is the key prefix of process entries, and is part of the on-disk format. Client IDs cannot
+// contain a zero byte.
 const processKeys = "\x00life/"
 
 func processKey(id uint32) string { return fmt.Sprintf("%s%08x", processKeys, id) }
 
 const (
-	clockInterval = 10 * time.Minute // the clock of the site may lose this time when all gateways restart
-	clockLag      = time.Second      // if the time in an entry is older than that, its gateway has just started and needs the time of the site
-	processKept   = time.Hour        // until the entry of a dead process is removed
+	clockInterval = 10 * time.Minute // the site clock may lose this much time when all gateways restart
+	clockLag      = time.Second      // an entry whose time lags by more than this is from a newly started gateway that needs the site time
+	processKept   = time.Hour        // how long the entry of a dead process is kept
 )
 
-// announce writes the entry of this process, in the background. mu is held.
+// announce schedules a background write of this process's entry. d.mu must be held.
 func (d *Durable) announce() {
 	d.mustWriteProcess = true
 	retry.Wake(d.work)
 }
 
-// announceNow writes the entry of this process. After that, this gateway's table is up to date.
+// announceNow writes this process's entry. Once it succeeds, the local table is up to date.
 func (d *Durable) announceNow(ctx context.Context) error {
 	d.mu.Lock()
 	if d.started == 0 {
@@ -73,7 +74,7 @@ func (d *Durable) announceNow(ctx context.Context) error {
 	return err
 }
 
-// mustAnnounce reports whether the entry of this process has to be written before all others.
+// mustAnnounce reports whether this process's entry must be written before any other.
 func (d *Durable) mustAnnounce() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -87,7 +88,7 @@ func (d *Durable) loadProcesses() {
 	}
 }
 
-// loadProcess reads the entry of a process from the table after a change.
+// loadProcess rereads a process's entry from the table after a change.
 func (d *Durable) loadProcess(key string) {
 	number, err := strconv.ParseUint(strings.TrimPrefix(key, processKeys), 16, 32)
 	if err != nil {
@@ -110,15 +111,15 @@ func (d *Durable) loadProcess(key string) {
 	d.clock.observe(p.Clock)
 	switch {
 	case id == d.process:
-	case p.Gateway == d.c.Gateway && p.Started >= d.started: // an earlier process of this gateway, whose entry came late
+	case p.Gateway == d.c.Gateway && p.Started >= d.started: // a late entry from an earlier process of this gateway
 		d.started = p.Started + 1
 		d.announce()
-	case old == nil && isBehind && d.c.IsAlive(p.Gateway) && d.c.Table.Leads(): // that gateway has just started, and needs the time of the site
+	case old == nil && isBehind && d.c.IsAlive(p.Gateway) && d.c.Table.Leads(): // that gateway has just started and needs the site time
 		d.announce()
 	}
 }
 
-// isDead reports whether a process has ended, or can't be reached. mu is held.
+// isDead reports whether a process has exited or is unreachable. d.mu must be held.
 func (d *Durable) isDead(id uint32) bool {
 	if id == d.process {
 		return false
@@ -136,7 +137,7 @@ func (d *Durable) isDead(id uint32) bool {
 }
 
 // findDead finds the processes that have died since the last tick. Their clients have ReturnTime to
-// come back.
+// reconnect.
 func (d *Durable) findDead() {
 	died, old := map[uint32]bool{}, map[uint32]bool{}
 	d.mu.Lock()
@@ -148,7 +149,7 @@ func (d *Durable) findDead() {
 		}
 		p.isDead = isDead
 		if isDead && now >= p.diedAt+ms(processKept) {
-			old[id], p.diedAt = true, now // if the entry can't be removed now, it is tried again after processKept
+			old[id], p.diedAt = true, now // if removing the entry fails, retry after processKept
 		}
 	}
 	d.mu.Unlock()
@@ -172,7 +173,7 @@ func (d *Durable) findDead() {
 	d.removeProcesses(old)
 }
 
-// removeProcesses removes the entries of dead processes. No client has an entry that needs them.
+// removeProcesses removes the entries of dead processes that no client entry depends on.
 func (d *Durable) removeProcesses(processes map[uint32]bool) {
 	if len(processes) == 0 || !d.c.Table.Leads() {
 		return
@@ -186,8 +187,8 @@ func (d *Durable) removeProcesses(processes map[uint32]bool) {
 	d.c.Table.PutAll(ctx, changes)
 }
 
-// lastWritten returns the last written session of a client whose gateway did not send it. mu is
-// held.
+// lastWritten returns the most recently written session of a client whose gateway did not hand it over. d.mu
+// must be held.
 func (d *Durable) lastWritten(e *entry) []byte {
 	state := decodeState(e.State)
 	if state == nil {

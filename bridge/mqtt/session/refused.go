@@ -11,7 +11,7 @@ import (
 	"cistern/segstore/table"
 )
 
-// refused is the last session for which the table had no room.
+// refused records the last session that did not fit in the table.
 type refused struct {
 	client string
 	err    error
@@ -19,11 +19,12 @@ type refused struct {
 }
 
 const (
-	refusedShown = 10 * time.Minute // how long Problem returns a refused session
-	failureMin   = 5 * time.Second  // Problem ignores shorter failures, such as the election of a leader
+	refusedShown = 10 * time.Minute // how long Problem reports a rejected session
+	failureMin   = 5 * time.Second  // Problem ignores shorter failures, such as a leader election
 )
 
-// HasNoRoom reports whether an error of Save means that the session does not fit. Waiting does not help then.
+// HasNoRoom reports whether an error from Save means that the session does not fit, in which case waiting
+// will not help.
 func HasNoRoom(err error) bool {
 	return errors.Is(err, table.ErrFull) || errors.Is(err, table.ErrTooLarge)
 }
@@ -34,9 +35,9 @@ func (r *refused) note(key string, err error) {
 	}
 }
 
-var errStalled = errors.New("too few gateways of the site have confirmed it")
+var errStalled = errors.New("too few gateways of the site have acknowledged it")
 
-// Problem returns the reason why sessions are not kept, or "" if all are.
+// Problem explains why some sessions are not being saved, or returns "" if all are.
 func (d *Durable) Problem() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -55,6 +56,6 @@ func (d *Durable) Problem() string {
 	if len(unsaved) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%s can't be saved now, such as that of client %q: %s", human.Plural(len(unsaved), "session"), slices.Min(unsaved),
+	return fmt.Sprintf("%s can't be saved now, including that of client %q: %s", human.Plural(len(unsaved), "session"), slices.Min(unsaved),
 		cmp.Or(d.failure, errStalled))
 }

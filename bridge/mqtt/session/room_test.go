@@ -14,7 +14,7 @@ import (
 	"cistern/segstore/table"
 )
 
-// fill fills the table, except for a few bytes. free removes the filling.
+// fill fills all but a few bytes of the table. free removes the filler.
 func (st *store) fill(t *testing.T) (free func()) {
 	t.Helper()
 	var keys []table.Change
@@ -31,10 +31,10 @@ func (st *store) fill(t *testing.T) (free func()) {
 	}
 }
 
-// tooMany returns so many packet ids that their session has no room after fill.
+// tooMany returns enough packet IDs that their session does not fit after fill.
 func tooMany() []uint16 { return manyIDs(300) }
 
-// manyIDs returns n packet ids. Each takes 5 bytes of a session.
+// manyIDs returns n packet IDs. Each adds 5 bytes to a session.
 func manyIDs(n int) (ids []uint16) {
 	for id := range uint16(n) {
 		ids = append(ids, 1000+id)
@@ -42,8 +42,8 @@ func manyIDs(n int) (ids []uint16) {
 	return ids
 }
 
-// The table has no room for the last change of a client's session. After a crash, the client still
-// gets all records.
+// The last change to a client's session does not fit in the table. After a crash, the client still receives
+// all records.
 func TestPositionsWithoutRoom(t *testing.T) {
 	for name, leaves := range map[string]bool{"connected": false, "left": true} {
 		t.Run(name, func(t *testing.T) {
@@ -75,8 +75,7 @@ func TestPositionsWithoutRoom(t *testing.T) {
 	}
 }
 
-// The table has refused a session, and has room again. The gateway writes the session when it
-// stops.
+// The table rejects a session and later has space again. The gateway writes the session when it stops.
 func TestStopWritesRefusedSessions(t *testing.T) {
 	inGateway(t, 16<<10, func(t *testing.T, s *site) {
 		st := s.stores[0]
@@ -94,13 +93,12 @@ func TestStopWritesRefusedSessions(t *testing.T) {
 	})
 }
 
-// When a gateway stops, its current write is cancelled, and follows later. That does not count as a
-// failure.
+// When a gateway stops, its current write is canceled and retried later. That does not count as a failure.
 func TestStopIsNoFailure(t *testing.T) {
 	s := New(Config{})
-	s.noteFailure(fmt.Errorf("not confirmed yet: %w", context.Canceled))
+	s.noteFailure(fmt.Errorf("not acknowledged yet: %w", context.Canceled))
 	if !s.stalledAt.IsZero() {
-		t.Errorf("a cancelled write counts as a failure: %v", s.failure)
+		t.Errorf("a canceled write counts as a failure: %v", s.failure)
 	}
 	s.noteFailure(context.DeadlineExceeded)
 	if s.stalledAt.IsZero() {
@@ -108,7 +106,7 @@ func TestStopIsNoFailure(t *testing.T) {
 	}
 }
 
-// A client connects to another gateway, which dies at once. Its will is published.
+// A client connects to another gateway, which dies immediately. Its will is published.
 func TestNewGatewayDies(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		time.Sleep(time.Minute)
@@ -131,15 +129,15 @@ func TestNewGatewayDies(t *testing.T) {
 	})
 }
 
-// Too many sessions wait for the table. A new session that is already on flash stays. A new session
-// that is not written ends with its connection.
+// Too many sessions are waiting to be written. A new session that is already on disk is kept, but one that is
+// not ends with its connection.
 func TestTooManyUnwrittenSessions(t *testing.T) {
 	s := New(Config{})
 	written := &client{conn: &Client{Expiry: 60}, changes: 1, written: 1}
 	s.dirty = make([]*client, unwrittenMax)
 	s.awaitNew(t.Context(), written, 1)
 	if written.conn.Expiry == 0 {
-		t.Error("a session on flash has Expiry 0, want 60")
+		t.Error("a session on disk has Expiry 0, want 60")
 	}
 	s.dirty, s.failed = nil, s.dirty
 	ctx, cancel := context.WithCancel(t.Context())
@@ -151,7 +149,7 @@ func TestTooManyUnwrittenSessions(t *testing.T) {
 	}
 }
 
-// A session is too large for the table. It stays while its gateway runs, and Problem names the
+// A session that is too large for the table is kept as long as its gateway runs, and Problem names the
 // client.
 func TestSessionTooLarge(t *testing.T) {
 	inGateway(t, 0, func(t *testing.T, s *site) {
@@ -166,14 +164,14 @@ func TestSessionTooLarge(t *testing.T) {
 			t.Error("the session has ended")
 		}
 		if !strings.Contains(st.Problem(), "valve") {
-			t.Errorf("got the problem %q, want one with the client id", st.Problem())
+			t.Errorf("got problem %q, want one with the client ID", st.Problem())
 		}
 	})
 }
 
-// Many sessions wait for a full table, or are too large for it. They take limited memory.
+// Sessions that are waiting for a full table, or are too large for it, use a bounded amount of memory.
 func TestUnwrittenSessionsAreLimited(t *testing.T) {
-	const filterBytes = table.ValueBytesMax * 15 / 16 // few large sessions, since each attempt to write one searches the table
+	const filterBytes = table.ValueBytesMax * 15 / 16 // use a few large sessions, since each write attempt scans the table
 	for _, filters := range []int{1, 4} {
 		inGateway(t, 32<<10, func(t *testing.T, s *site) {
 			st := s.stores[0]
@@ -199,7 +197,7 @@ func TestUnwrittenSessionsAreLimited(t *testing.T) {
 	}
 }
 
-// unwritten returns the size of the sessions in memory whose clients are away.
+// unwritten returns the total size of the in-memory sessions of offline clients.
 func (st *store) unwritten() (size int) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -211,7 +209,8 @@ func (st *store) unwritten() (size int) {
 	return size
 }
 
-// The clients of one user fill the table at one gateway. At another one, the sessions of other devices are kept all the same.
+// One user's clients fill the table from one gateway. Other devices' sessions on another gateway are still
+// saved.
 func TestGreedyUserAtAnotherGateway(t *testing.T) {
 	for name, leaves := range map[string]bool{"connected": false, "away": true} {
 		t.Run(name, func(t *testing.T) {
@@ -237,7 +236,7 @@ func TestGreedyUserAtAnotherGateway(t *testing.T) {
 				add(&valves, s.stores[1], "valves", 25)
 				ended := slices.ContainsFunc(greedy, func(d *device) bool { return d.conn.hasEnded() })
 				if s.stores[0].Problem() == "" || !ended {
-					t.Errorf("the problem is %q, and a connection has ended: %v; want both", s.stores[0].Problem(), ended)
+					t.Errorf("the problem is %q, and a connection was closed: %v; want both", s.stores[0].Problem(), ended)
 				}
 				add(&greedy, s.stores[0], "greedy", 100)
 				s.stores[1].crash()

@@ -20,30 +20,30 @@ import (
 
 var partition = metadata.PartitionID{Stream: "mqtt", Partition: 1}
 
-// site has some gateways, each with a Store.
+// site is a group of gateways, each with a Store.
 type site struct {
 	*tabletest.Site
 	t      *testing.T
 	stores []*store // by gateway
 
-	configure func(*Config) // for the next start of a store; may be nil
+	configure func(*Config) // applied the next time a store starts; may be nil
 
 	mu    sync.Mutex
 	wills []string      // payloads of the published wills, in order
 	err   error         // result of publish
-	delay time.Duration // until publish has a result
+	delay time.Duration // how long publish takes
 
-	attempts atomic.Int64 // calls of publish
+	attempts atomic.Int64 // number of calls to publish
 	mayPark  atomic.Bool
 }
 
-// store is the Store of one gateway. It ends with the gateway.
+// store is the Store of one gateway. It stops when the gateway does.
 type store struct {
 	*Durable
 	site    *site
 	gateway *tabletest.Gateway
 	live    atomic.Int64 // position of the live tail
-	stop    func()       // nil if it has ended
+	stop    func()       // nil once it has stopped
 }
 
 func newSite(t *testing.T, gateways, bytesMax int) *site {
@@ -73,7 +73,7 @@ func (st *store) start() {
 	own := st.gateway.Store
 	records := ingest.New(ingest.Config{Store: own})
 	parked := table.New(table.Config{Name: "parked", Store: own, Records: records, Make: func(_ context.Context, c metadata.StreamConfig) error {
-		c.Codec = metadata.CodecNone // encoders are pooled, and can't be used in another bubble
+		c.Codec = metadata.CodecNone // encoders are pooled and cannot be used in another bubble
 		return own.PutStream(c)
 	}})
 	c := Config{Table: st.gateway.Table, Parked: parked, MayPark: st.site.mayPark.Load, Gateway: st.gateway.Name, Publish: st.site.publish,
@@ -117,13 +117,13 @@ func (st *store) stopGateway() {
 	st.site.Decide()
 }
 
-// cut disconnects the gateway from the site, which declares it dead. heal connects it again.
+// cut disconnects the gateway from the site, which declares it dead. heal reconnects it.
 func (st *store) cut()  { st.site.Cut(st.gateway); st.site.Decide() }
 func (st *store) heal() { st.site.Heal(st.gateway); st.site.Decide() }
 
-// crash cuts the power of the gateway.
+// crash cuts the gateway's power.
 func (st *store) crash() {
-	st.site.Cut(st.gateway) // so that the last writes of the Store are lost
+	st.site.Cut(st.gateway) // so that the Store's last writes are lost
 	st.end()
 	st.site.Crash(st.gateway, 1)
 	st.site.Decide()
@@ -156,7 +156,7 @@ type device struct {
 	t *testing.T
 
 	mu     sync.Mutex
-	conn   *connection // the last one
+	conn   *connection // the most recent connection
 	state  *State
 	isBusy bool // it is not idle
 }
@@ -167,7 +167,7 @@ type connection struct {
 	at     *store
 	expiry uint32 // from Open
 	ended  atomic.Bool
-	last   *State // the session at the end of the connection; nil for the last connection of the device
+	last   *State // the session when the connection closed; nil for the device's most recent connection
 }
 
 func (s *site) device(id string, expiry uint32) *device {
@@ -180,8 +180,8 @@ func (d *device) withWill(payload string, delay uint32) *device {
 	return d
 }
 
-// connect connects the device to a gateway, and returns the session from Open. The earlier
-// connection stays open.
+// connect connects the device to a gateway and returns the session from Open. Any earlier connection stays
+// open.
 func (d *device) connect(st *store) *State {
 	d.t.Helper()
 	conn := &connection{device: d, at: st}
@@ -192,7 +192,7 @@ func (d *device) connect(st *store) *State {
 	c.State = conn.session
 	found, err := st.Open(context.Background(), &c)
 	if err != nil {
-		d.t.Fatalf("%s at %s: %v", d.Key, st.gateway.Name, err)
+		d.t.Fatalf("%s on %s: %v", d.Key, st.gateway.Name, err)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -219,7 +219,7 @@ func (d *device) session() *State {
 	return &s
 }
 
-// session returns the session for the gateway of the connection.
+// session returns the session as the connection's gateway sees it.
 func (c *connection) session() *State {
 	c.device.mu.Lock()
 	last := c.last
@@ -227,7 +227,7 @@ func (c *connection) session() *State {
 	return cmp.Or(last, c.device.session())
 }
 
-// end ends the connection, unless it has ended.
+// end closes the connection if it is still open.
 func (c *connection) end(e End) {
 	if c.ended.CompareAndSwap(false, true) {
 		e.Expiry, e.State = c.expiry, c.session()
@@ -237,10 +237,10 @@ func (c *connection) end(e End) {
 
 func (c *connection) hasEnded() bool { return c.ended.Load() }
 
-// leave ends the last connection.
+// leave closes the most recent connection.
 func (d *device) leave(e End) { d.conn.end(e) }
 
-// setReceived replaces the QoS 2 packet ids of the session.
+// setReceived replaces the session's QoS 2 packet IDs.
 func (d *device) setReceived(ids ...uint16) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -284,7 +284,7 @@ func wantSession(t *testing.T, s *State, received ...uint16) {
 		ids = append(ids, r.PacketID)
 	}
 	if len(s.Subscriptions) != 1 || !slices.Equal(ids, received) {
-		t.Errorf("got session %+v, want one subscription and the packet ids %v", s, received)
+		t.Errorf("got session %+v, want one subscription and packet IDs %v", s, received)
 	}
 }
 
@@ -294,7 +294,7 @@ func inSite(t *testing.T, run func(*testing.T, *site)) {
 	inGateways(t, 3, 0, run)
 }
 
-// inGateway runs a test with a gateway on its own.
+// inGateway runs a test with a standalone gateway.
 func inGateway(t *testing.T, bytesMax int, run func(*testing.T, *site)) {
 	t.Helper()
 	inGateways(t, 1, bytesMax, run)
@@ -309,13 +309,13 @@ func inGateways(t *testing.T, gateways, bytesMax int, run func(*testing.T, *site
 	})
 }
 
-// A client connects to one gateway after the other, and always gets its session: after it has
-// disconnected, while it is still connected to the former gateway, and after that one has died.
+// A client moves from one gateway to the next and always gets its session back: after disconnecting, while
+// still connected to the previous gateway, and after that gateway has died.
 func TestSessionMoves(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		d := s.device("valve", 3600)
 		if d.connect(s.stores[0]) != nil {
-			t.Error("a new client has got a session")
+			t.Error("a new client got a session")
 		}
 		d.subscribe("valve/set")
 		d.setReceived(1)
@@ -329,7 +329,7 @@ func TestSessionMoves(t *testing.T) {
 		found := d.connect(s.stores[2])
 		wantSession(t, found, 1, 2)
 		if took := time.Since(began); took > answerWait/2 || found.Interrupted {
-			t.Errorf("got the session after %s, Interrupted: %v, want it from the former gateway within %s", took, found.Interrupted, answerWait/2)
+			t.Errorf("got the session after %s, Interrupted: %v, want it from the previous gateway within %s", took, found.Interrupted, answerWait/2)
 		}
 
 		d.setReceived()

@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// storedState is a State in the table.
+// storedState is the form in which a State is stored in the table.
 type storedState struct {
 	Subscriptions []storedSubscription `msgpack:"s,omitempty"`
 	Positions     []storedOffsets      `msgpack:"p,omitempty"`
@@ -47,20 +47,20 @@ type storedDelivery struct {
 	Offset    int64
 }
 
-// storedOffsets has offsets in the partitions of one stream.
+// storedOffsets holds offsets in the partitions of one stream.
 type storedOffsets struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	Stream   string
-	Pairs    []int64 // partition and offset, for each partition
+	Pairs    []int64 // alternating partition numbers and offsets
 }
 
-// encode returns the msgpack of a value. Equal values give equal bytes.
+// encode returns the MessagePack encoding of v. Equal values produce equal bytes.
 func encode(v any) []byte {
 	var b bytes.Buffer
 	enc := msgpack.NewEncoder(&b)
 	enc.UseCompactInts(true)
 	if err := enc.Encode(v); err != nil {
-		panic(err) // a type that msgpack does not know
+		panic(err) // only for a type that msgpack cannot encode
 	}
 	return b.Bytes()
 }
@@ -85,7 +85,7 @@ func encodeState(s *State) []byte {
 	return encode(&o)
 }
 
-// decodeState returns nil if there is no session, or if it can't be read.
+// decodeState returns nil if there is no session or it cannot be decoded.
 func decodeState(b []byte) *State {
 	var o storedState
 	if len(b) == 0 || msgpack.Unmarshal(b, &o) != nil {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A will is published after its delay if the client has disappeared. It is not published if the
-// client has disconnected properly, or has connected to any gateway before the end of the delay.
+// A will is published after its delay if the client drops the connection. It is not published if the client
+// disconnects cleanly, or reconnects to any gateway before the delay elapses.
 func TestWill(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		a := s.device("a", 3600).withWill("a", 0)
@@ -32,7 +32,7 @@ func TestWill(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		s.wantWills("a", "b")
 
-		c := s.device("c", 30).withWill("c", 60) // the session ends before the delay
+		c := s.device("c", 30).withWill("c", 60) // the session expires before the delay elapses
 		c.connect(s.stores[0])
 		c.leave(End{Will: true})
 		time.Sleep(35 * time.Second)
@@ -43,8 +43,8 @@ func TestWill(t *testing.T) {
 	})
 }
 
-// A client connects with a clean start while it is still connected to another gateway. The will of
-// its old session is published at once.
+// A client connects with a clean start while it is still connected to another gateway. The will of its old
+// session is published immediately.
 func TestWillOfFormerSession(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		d := s.device("d", 3600).withWill("d", 600)
@@ -57,13 +57,13 @@ func TestWillOfFormerSession(t *testing.T) {
 		s.wantWills("d")
 		d.leave(End{Will: true})
 		time.Sleep(time.Minute)
-		d.connect(s.stores[2]) // it is back before the delay is over
+		d.connect(s.stores[2]) // it reconnects before the delay elapses
 		time.Sleep(time.Hour)
 		s.wantWills("d")
 	})
 }
 
-// A gateway dies or stops. Another gateway publishes the wills of its clients that don't come back.
+// A gateway dies or stops. Another gateway publishes the wills of its clients that do not reconnect.
 func TestWillOfDeadGateway(t *testing.T) {
 	for name, end := range map[string]func(*store, ...*device){
 		"dies": func(st *store, _ ...*device) { st.crash() },
@@ -84,7 +84,7 @@ func TestWillOfDeadGateway(t *testing.T) {
 				end(s.stores[0], gone, back, clean)
 				time.Sleep(ReturnTime / 2)
 				if back.connect(s.stores[1]) == nil {
-					t.Error("the session is lost")
+					t.Error("the session was lost")
 				}
 				s.wantWills()
 				time.Sleep(2 * ReturnTime)
@@ -97,8 +97,8 @@ func TestWillOfDeadGateway(t *testing.T) {
 	}
 }
 
-// A gateway without a site restarts after a crash. It has the sessions of its clients, and
-// publishes the wills of those that don't come back.
+// A standalone gateway restarts after a crash. It still has its clients' sessions, and publishes the wills of
+// those that do not reconnect.
 func TestGatewayAlone(t *testing.T) {
 	inGateway(t, 0, func(t *testing.T, s *site) {
 		st := s.stores[0]
@@ -118,10 +118,11 @@ func TestGatewayAlone(t *testing.T) {
 	})
 }
 
-var errStore = errors.New("flash is full")
+var errStore = errors.New("the disk is full")
 
-// A will can't be stored at first. It is published later, also if the table has no room for it, or if the failure is reported
-// after the client has connected again. A retained will is dropped then, since it could replace the client's new message.
+// A will that cannot be stored at first is published later, even if the table has no space for it or the
+// failure is reported after the client has reconnected. In the latter case a retained will is discarded,
+// since it could overwrite the client's new message.
 func TestWillIsRetried(t *testing.T) {
 	for name, tc := range map[string]struct {
 		gateways                    int
@@ -129,10 +130,10 @@ func TestWillIsRetried(t *testing.T) {
 		delay                       time.Duration
 		want                        []string
 	}{
-		"in a site":    {gateways: 3, want: []string{"first"}},
-		"without room": {gateways: 1, isFull: true, want: []string{"first"}},
-		"late failure": {gateways: 1, returns: true, delay: 2 * time.Second, want: []string{"first"}},
-		"retained":     {gateways: 1, returns: true, isRetained: true},
+		"in a site":     {gateways: 3, want: []string{"first"}},
+		"without space": {gateways: 1, isFull: true, want: []string{"first"}},
+		"late failure":  {gateways: 1, returns: true, delay: 2 * time.Second, want: []string{"first"}},
+		"retained":      {gateways: 1, returns: true, isRetained: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inGateways(t, tc.gateways, 16<<10, func(t *testing.T, s *site) {

@@ -11,26 +11,26 @@ import (
 )
 
 const (
-	writesMax    = 1000 // entries that are written together
+	writesMax    = 1000 // entries per write
 	writeTimeout = 10 * time.Second
-	retryPause   = time.Second // after entries that could not be written
+	retryPause   = time.Second // delay after a failed write
 
-	// unwrittenMax is the number of entries that may wait while the table can't be written. Beyond
-	// it, new sessions end with their connections.
+	// unwrittenMax is the number of entries that may be pending while the table cannot be written. Beyond it,
+	// new sessions last only as long as their connections.
 	unwrittenMax = 20_000
 
-	// unwrittenBytesMax limits the memory for sessions that wait for the table after their clients
-	// have left. The table would have no room for more. Further sessions end.
+	// unwrittenBytesMax limits the memory used by unwritten sessions whose clients have disconnected. The
+	// table could not hold more than that anyway. Sessions beyond the limit are ended.
 	unwrittenBytesMax = 2 * TableBytes
 )
 
-// change gives the entry of a client its next version, and queues it for writing. mu is held.
+// change advances the version of a client's entry and queues it for writing. d.mu must be held.
 func (d *Durable) change(cl *client) {
 	cl.entry.step = max(cl.entry.step+1, stepOwn)
 	d.put(cl)
 }
 
-// put queues the entry of a client for writing, without a new version. mu is held.
+// put queues a client's entry for writing without changing its version. d.mu must be held.
 func (d *Durable) put(cl *client) {
 	cl.changes++
 	cl.err = nil
@@ -48,7 +48,7 @@ func (d *Durable) queue(cl *client) {
 	}
 }
 
-// write writes changed entries until ctx ends. Entries that change during one write go together in
+// write writes changed entries until ctx is canceled. Entries that change during one write are batched into
 // the next.
 func (d *Durable) write(ctx context.Context) {
 	limit := time.AfterFunc(readyWait, d.setReady)
@@ -67,7 +67,7 @@ func (d *Durable) write(ctx context.Context) {
 	}
 }
 
-// flush writes the last changes.
+// flush writes the remaining changes.
 func (d *Durable) flush() {
 	ctx, cancel := context.WithTimeout(context.Background(), flushWait)
 	defer cancel()
@@ -77,8 +77,8 @@ func (d *Durable) flush() {
 
 const flushWait = 3 * time.Second
 
-// writeNext writes some entries. The entry of the process comes first, since the other gateways
-// need it to read those of the clients. writeNext returns false if there is nothing to write.
+// writeNext writes a batch of entries, and returns false if there is nothing to write. The process's entry is
+// written first, since other gateways need it to interpret the clients' entries.
 func (d *Durable) writeNext(ctx context.Context) bool {
 	if d.mustAnnounce() {
 		end := d.watchWrite()
@@ -107,7 +107,7 @@ func (d *Durable) writeNext(ctx context.Context) bool {
 	return true
 }
 
-// setReady lets Open continue.
+// setReady unblocks Open.
 func (d *Durable) setReady() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -116,7 +116,8 @@ func (d *Durable) setReady() {
 	}
 }
 
-// takeDirty returns the clients with the entries to write next, and the numbers of their changes.
+// takeDirty returns the clients whose entries are to be written next, with the sequence numbers of their
+// changes.
 func (d *Durable) takeDirty() (clients []*client, numbers []int, changes []table.Change) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -148,11 +149,12 @@ func (d *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 	return clients, numbers, changes
 }
 
-// leaveOut completes a change without a write, for a client that gets no room in the table. mu is held.
+// leaveOut completes a change without writing it, for a client that does not fit in the table. d.mu must be
+// held.
 func (d *Durable) leaveOut(cl *client, err error) {
 	d.refused.note(cl.id, err)
 	if cl.conn == nil {
-		err = nil // no caller waits for it
+		err = nil // no caller is waiting for it
 	}
 	cl.finish(cl.changes, err)
 }
@@ -172,7 +174,7 @@ func (d *Durable) noteWritten(clients []*client, numbers []int, changes []table.
 	d.noteFailure(failure)
 }
 
-// noteResult handles the result of writing one change. mu is held.
+// noteResult handles the result of writing one change. d.mu must be held.
 func (d *Durable) noteResult(cl *client, number int, err error) {
 	if cl.changes == number {
 		d.refused.note(cl.id, err)
@@ -184,11 +186,11 @@ func (d *Durable) noteResult(cl *client, number int, err error) {
 	cl.finish(number, err)
 }
 
-// noteFailure notes since when the table can't be written. err is nil if it can be written. Errors
-// because of missing room do not count. mu is held.
+// noteFailure tracks how long the table has been unwritable. err is nil after a successful write.
+// Out-of-space errors do not count. d.mu must be held.
 func (d *Durable) noteFailure(err error) {
 	switch {
-	case errors.Is(err, context.Canceled): // the gateway stops, and Run tries again at the end
+	case errors.Is(err, context.Canceled): // the gateway is shutting down, and Run retries before it returns
 	case err == nil:
 		d.stalledAt, d.failure = time.Time{}, nil
 	case d.failure == nil:
@@ -198,7 +200,7 @@ func (d *Durable) noteFailure(err error) {
 	}
 }
 
-// retry queues the entries again that could not be written. Sessions beyond unwrittenBytesMax end.
+// retry requeues the entries that could not be written, and ends the sessions in excess of unwrittenBytesMax.
 func (d *Durable) retry() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -210,7 +212,7 @@ func (d *Durable) retry() {
 		}
 		if isAway && size > unwrittenBytesMax {
 			size -= len(cl.entry.State)
-			d.refused.note(cl.id, fmt.Errorf("%w: too many sessions wait for room", table.ErrFull))
+			d.refused.note(cl.id, fmt.Errorf("%w: too many sessions are waiting for space", table.ErrFull))
 			cl.entry.Expiry, cl.entry.WillDelay = 0, 0 // its will is due now
 			d.planAt(cl.id, 0)
 		}
@@ -221,7 +223,7 @@ func (d *Durable) retry() {
 	d.failed = nil
 }
 
-// finish sets the result of a write, up to a change. Durable.mu is held.
+// finish records the result of writing all changes up to number. Durable.mu must be held.
 func (cl *client) finish(number int, err error) {
 	switch {
 	case err == nil:
@@ -232,7 +234,7 @@ func (cl *client) finish(number int, err error) {
 	cl.notify()
 }
 
-// notify wakes the callers of await. Durable.mu is held.
+// notify wakes the callers of await. Durable.mu must be held.
 func (cl *client) notify() {
 	if cl.outcome != nil {
 		close(cl.outcome)
@@ -240,7 +242,7 @@ func (cl *client) notify() {
 	}
 }
 
-// await waits until a change of a client is on flash, or the table has refused it.
+// await waits until a client's change is on disk or has been rejected by the table.
 func (d *Durable) await(ctx context.Context, cl *client, number int) error {
 	for {
 		d.mu.Lock()

@@ -67,7 +67,7 @@ func TestMosquittoRestart(t *testing.T) {
 	await.True(t, upTo(100), "1 to 100")
 
 	m.Stop(syscall.SIGTERM)
-	await.True(t, func() bool { return s.Status().ConnectedSince.IsZero() }, "the end of the connection")
+	await.True(t, func() bool { return s.Status().ConnectedSince.IsZero() }, "the connection to close")
 	m.Restart()
 	publish(t, m.publisher(), "plant/temp", 101, 200, false)
 	await.True(t, upTo(200), "101 to 200")
@@ -88,10 +88,10 @@ func TestMosquittoRestart(t *testing.T) {
 	}
 }
 
-// While the gateway refuses messages, the window stays
-// full and connections end. The broker keeps the messages.
+// While the gateway rejects messages, the window stays full and connections are closed. The broker keeps the
+// messages.
 func TestMosquittoKeepsMessagesWhileGatewayIsFull(t *testing.T) {
-	m := startMosquitto(t, "max_queued_messages 0\nmax_inflight_messages 100") // more messages than the window takes
+	m := startMosquitto(t, "max_queued_messages 0\nmax_inflight_messages 100") // more messages than the window holds
 	a := &fakeAppender{}
 	config := m.config()
 	config.Window = 50
@@ -104,7 +104,7 @@ func TestMosquittoKeepsMessagesWhileGatewayIsFull(t *testing.T) {
 	publish(t, p, "plant/temp", 1, 200, false)
 	a.set(func(a *fakeAppender) { a.refuse = ingest.ErrFull })
 	publish(t, p, "plant/temp", 201, 600, false)
-	await.True(t, hasError(s, errWindowFull.Error()), "the end of the connection")
+	await.True(t, hasError(s, errWindowFull.Error()), "the connection to close")
 	a.set(func(a *fakeAppender) { a.refuse = nil })
 	await.True(t, func() bool { return len(withoutDuplicates(a.stored())) == 600 }, "all 600 messages")
 	if got := withoutDuplicates(a.stored()); !slices.Equal(got, numbers(1, 600)) {
@@ -124,16 +124,16 @@ func TestMosquittoPassword(t *testing.T) {
 	write(t, config.PasswordFile, []byte("wrong\n"))
 	s := newTestSource(t, config, &fakeAppender{})
 	run(t, s)
-	await.True(t, hasError(s, "check user, password_file"), "the refusal")
+	await.True(t, hasError(s, "check user, password_file"), "the rejection")
 	if st := s.Status(); !st.ConnectedSince.IsZero() {
 		t.Errorf("status: got %+v, want no connection", st)
 	}
-	write(t, config.PasswordFile, []byte("secret\n")) // the next connection reads the file again
+	write(t, config.PasswordFile, []byte("secret\n")) // the next connection rereads the file
 	await.True(t, isConnected(s), "connection")
 }
 
 func TestMosquittoTLS(t *testing.T) {
-	ca, other := certstest.New(t, "authority"), certstest.New(t, "other authority")
+	ca, other := certstest.New(t, "CA"), certstest.New(t, "other CA")
 	cert, key := ca.Issue("broker")
 	m := startMosquitto(t, fmt.Sprintf("cafile %s\ncertfile %s\nkeyfile %s\nrequire_certificate true", ca.File, cert, key))
 	cert, key = ca.Issue("gateway")
@@ -146,7 +146,7 @@ func TestMosquittoTLS(t *testing.T) {
 		err    string // "" if the source connects
 	}{
 		{"own CA and client certificate", func(*Config) {}, ""},
-		{"server name from the configuration", func(c *Config) { c.TLS.ServerName = "localhost" }, ""},
+		{"server name from the config", func(c *Config) { c.TLS.ServerName = "localhost" }, ""},
 		{"another server name", func(c *Config) { c.TLS.ServerName = "elsewhere" }, "not elsewhere"},
 		{"another CA", func(c *Config) { c.TLS.CAFile = other.File }, "unknown authority"},
 		{"the system's CAs", func(c *Config) { c.TLS.CAFile = "" }, "unknown authority"},
@@ -176,7 +176,7 @@ func write(t *testing.T, path string, b []byte) {
 	}
 }
 
-// With MQTT 5 the source continues its session of MQTT 3.1.1, and keeps it.
+// A source that switches to MQTT 5 resumes and keeps its MQTT 3.1.1 session.
 func TestMosquittoWithMQTT5(t *testing.T) {
 	m := startMosquitto(t, "")
 	p, a := m.publisher(), &fakeAppender{}
@@ -191,7 +191,7 @@ func TestMosquittoWithMQTT5(t *testing.T) {
 		await.True(t, func() bool { st := s.Status(); return st.Rejected == 1 && st.InWindow == 0 }, "the large message")
 		stop()
 		if st := s.Status(); st.Protocol != protocol || st.Committed != int64(min(round, 1)*10) {
-			t.Errorf("round %d: got %+v, want the 10 messages that have waited", round, st)
+			t.Errorf("round %d: got %+v, want the 10 queued messages", round, st)
 		}
 		publish(t, p, "plant/temp", 1, 10, false)
 	}

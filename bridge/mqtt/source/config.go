@@ -8,30 +8,30 @@ import (
 
 // Limits of a source.
 const (
-	WindowMax      = 65535   // messages in the window: the number of packet ids in MQTT
-	WindowBytesMax = 4 << 20 // topics, properties and payloads in the window
+	WindowMax      = 65535   // messages in the window; the number of MQTT packet IDs
+	WindowBytesMax = 4 << 20 // total size of the topics, properties and payloads in the window
 	TopicsMax      = 256     // rules in Config.Topics
 )
 
-// Config has the broker of a source and the settings for it. agent/config checks the values.
+// Config describes a source's broker and how to read from it. Package agent/config validates the values.
 type Config struct {
 	URL              string          `toml:"url"`       // mqtt://host[:1883] or mqtts://host[:8883]
-	ClientID         string          `toml:"client_id"` // identifies the session at the broker: must not change, and only this gateway may use it
+	ClientID         string          `toml:"client_id"` // identifies the session at the broker; must be stable and unique to this gateway
 	User             string          `toml:"user"`
 	PasswordFile     string          `toml:"password_file"`
 	Topics           topicmap.Rules  `toml:"topics"` // the source subscribes to the inbound ones
-	QoS              byte            `toml:"qos"`    // agent/config copies it to the rules that have none
-	Window           int             `toml:"window"` // unacknowledged messages
+	QoS              byte            `toml:"qos"`    // agent/config copies it to the rules that do not set one
+	Window           int             `toml:"window"` // maximum number of unacknowledged messages
 	Protocol         client.Protocol `toml:"protocol"`
 	CleanSession     bool            `toml:"clean_session"`      // the broker keeps no messages while the source is disconnected
 	ALPN             string          `toml:"alpn"`               // see client.Config
 	FallbackURLs     []string        `toml:"fallback_urls"`      // see client.Config
 	RemoteStateTopic string          `toml:"remote_state_topic"` // see client.Session
-	LocalStateTopic  string          `toml:"local_state_topic"`  // the same on site; package agent publishes it
+	LocalStateTopic  string          `toml:"local_state_topic"`  // the same, but on the site; published by package agent
 	TLS              certs.Client    `toml:"tls"`
 }
 
-// settings returns the settings of a new connection, with the present password and certificates.
+// settings returns the configuration for a new connection, with the current password and certificates.
 func (s *Source) settings() (client.Config, error) {
 	c := &s.config
 	p := client.Config{ClientID: c.ClientID, User: c.User, Password: s.login.Password(), TLS: s.login.TLS(), ALPN: c.ALPN, Dial: s.dialNet,

@@ -12,13 +12,16 @@ import (
 	"cistern/gossip/base/incident"
 )
 
-// transport is the sending side of a connection: see native.go and paho.go. The receiving side calls connection.handle.
+// transport is the sending side of a connection; see native.go and paho.go. The receiving side calls
+// connection.handle.
 type transport interface {
-	// subscribe sends a SUBSCRIBE for each request, all at once. The channel gets the reason codes of the last one.
+	// subscribe sends one SUBSCRIBE per request, in a single write. The channel receives the reason codes of
+	// the last one.
 	subscribe(requests ...request) (<-chan []byte, error)
-	// ack acknowledges messages. It has no effect if the connection has ended.
+	// ack acknowledges messages. It has no effect if the connection is closed.
 	ack(messages []*inbound)
-	// close ends the connection. If clean is set, the broker first gets DISCONNECT, and time to read the acknowledgments.
+	// close closes the connection. If clean is set, it first sends DISCONNECT and gives the broker time to
+	// read the acknowledgments.
 	close(clean bool)
 }
 
@@ -26,20 +29,21 @@ type transport interface {
 type inbound struct {
 	packet.Publish
 	size int    // in bytes
-	ack  func() // only with paho
+	ack  func() // set only with paho
 
-	// mayBeSnapshot: the broker may have sent it only because of a SUBSCRIBE. See snapshots.
+	// mayBeSnapshot means that the broker may have sent the message only in response to a SUBSCRIBE; see
+	// snapshots.
 	mayBeSnapshot bool
 }
 
-// connection is the source's state for one connection to the broker. The next connection may use the packet ids again for other
-// messages, so nothing of an old connection may send acknowledgments on it.
+// connection is the source's state for one connection to the broker. The next connection may reuse the packet
+// IDs for other messages, so acknowledgments from an old connection must never be sent on a new one.
 type connection struct {
 	*Source
 	window    *window
 	snapshots snapshots
 
-	// Constant once ready is closed.
+	// These fields do not change once ready is closed.
 	transport
 	protocol  client.Protocol
 	hasIDs    bool // the broker supports subscription identifiers
@@ -50,10 +54,10 @@ type connection struct {
 	isShared     bool // the uplink publishes on this connection
 	isFromCentre bool // the broker is the upstream
 
-	// ctx ends with the connection; its cause is the reason. No
-	// message is put into the window or appended after that.
+	// ctx is canceled when the connection closes, with the reason as its cause. No message is added to the
+	// window or appended after that.
 	ctx  context.Context
-	fail context.CancelCauseFunc // ends the connection
+	fail context.CancelCauseFunc // closes the connection
 }
 
 func newConnection(ctx context.Context, s *Source) *connection {
@@ -66,9 +70,9 @@ func newConnection(ctx context.Context, s *Source) *connection {
 	return c
 }
 
-// opened is a connection that the broker has accepted, and that nobody reads yet.
+// opened is a connection that the broker has accepted but that is not being read yet.
 type opened struct {
-	start      func() // makes it the transport of the connection
+	start      func() // installs it as the connection's transport
 	disconnect func()
 }
 
@@ -78,7 +82,7 @@ func (c *connection) open() error {
 	if err != nil {
 		return err
 	}
-	var sessions []bool // "session present" of each accepted attempt. A probe leaves a session behind, so only the first one counts
+	var sessions []bool // Session Present of each accepted attempt; only the first counts, because a probe leaves a session behind
 	o, err := client.Negotiate(c.config.Protocol.Candidates(true), func(p client.Protocol) (o opened, err error) {
 		var isPresent bool
 		if p == client.V5 {
@@ -99,7 +103,7 @@ func (c *connection) open() error {
 	return nil
 }
 
-// advice returns the options to check if the broker has rejected a connection with err, or "".
+// advice returns a hint naming the options to check if err is a rejection by the broker, or "" otherwise.
 func advice(err error) string {
 	r, ok := errors.AsType[*client.Rejection](err)
 	if !ok {
@@ -107,14 +111,14 @@ func advice(err error) string {
 	}
 	switch r.Reason {
 	case packet.BadUserNameOrPassword, packet.NotAuthorized:
-		return ": check user, password_file and the broker's access list"
+		return ": check user, password_file and the broker's ACL"
 	case packet.ClientIdentifierNotValid:
 		return ": check client_id"
 	}
 	return ""
 }
 
-// run subscribes, and stores messages until the connection ends. It returns the reason.
+// run subscribes and stores messages until the connection closes. It returns the reason.
 func (c *connection) run() error {
 	var feeding, acking sync.WaitGroup
 	ackCtx, stopAcks := context.WithCancel(context.Background())
@@ -126,7 +130,7 @@ func (c *connection) run() error {
 	feeding.Wait()
 	err := context.Cause(c.ctx)
 	isClean := c.isStopped(err)
-	if isClean { // wait for running commits, and acknowledge them
+	if isClean { // wait for in-flight commits and acknowledge them
 		defer time.AfterFunc(c.timing.lastAcks, stopAcks).Stop()
 	} else {
 		stopAcks()
@@ -140,12 +144,14 @@ func (c *connection) run() error {
 	return err
 }
 
-// isStopped reports whether a connection that has ended with err was stopped by the gateway, and did not fail.
+// isStopped reports whether a connection that closed with err was stopped by the gateway rather than by a
+// failure.
 func (c *connection) isStopped(err error) bool {
 	return c.running.Err() != nil || errors.Is(err, context.Canceled)
 }
 
-// setConnected updates the status and the log, and lets messages in. present is the flag of CONNACK: the broker has kept the session.
+// setConnected updates the status, logs the connection and lets messages through. present is the Session
+// Present flag from CONNACK.
 func (c *connection) setConnected(present bool) {
 	lost := c.hadSession && !present
 	c.hadSession, c.isResumed = !c.config.CleanSession, present
@@ -158,7 +164,7 @@ func (c *connection) setConnected(present bool) {
 	})
 	c.log.Info("connected to external broker", "client_id", c.config.ClientID, "protocol", c.protocol, "session_present", present)
 	if lost {
-		c.log.Warn("the broker has lost the session of this gateway, with all queued messages: check its persistence, autosave_interval and session expiry", incident.MessagesMissed.Attr())
+		c.log.Warn("the broker has lost this gateway's session, including all queued messages: check its persistence, autosave_interval and session expiry", incident.MessagesMissed.Attr())
 	}
 	close(c.ready)
 }

@@ -1,62 +1,68 @@
-// Package source reads messages from an external MQTT broker into the gateway's streams. Begin with [Source].
+// Package source reads messages from an external MQTT broker into the gateway's streams. [Source] is the main
+// type.
 //
 // # Delivery guarantee
 //
-// The gateway acknowledges a message to the broker only when its record is committed (ingest.Completion).
-// Until then the broker keeps the message, and sends it again after a lost connection or a crash of the
-// gateway. So a message with QoS 1 or 2 is stored at least once. Messages that were stored but not
-// acknowledged when a connection ended are stored twice: at most one window. Apart from these duplicates,
-// records are in the order of delivery. QoS 2 is no better than QoS 1 here.
+// The gateway acknowledges a message to the broker only after its record has been committed
+// (ingest.Completion). Until then the broker keeps the message, and redelivers it after a lost connection or
+// a gateway crash. Messages with QoS 1 or 2 are therefore stored at least once. Messages that were stored but
+// not yet acknowledged when a connection closed are stored twice, which affects at most one window. Apart
+// from these duplicates, records are in delivery order. QoS 2 offers no stronger guarantee than QoS 1 here.
 //
 // # Path of a message
 //
 //	broker ─▶ transport ─▶ window ─▶ feed ─▶ Router, Appender
 //	broker ◀─ transport ◀─ window ◀─ acknowledge ◀─ ingest.Completion
 //
-// The transport is a connection of package client, or paho if the broker lacks MQTT 5. For a bridge it is the connection of
-// the uplink: see [NewShared].
+// The transport is a connection from package client, or paho if the broker does not support MQTT 5. For a
+// bridge it is the uplink's connection; see [NewShared].
 //
-// The transport calls a handler for each message, in order of arrival, which puts the message into the window. feed
-// appends one message after the other. If the gateway refuses one (ingest.ErrFull), feed retries it, and
-// later messages wait in the broker's queue. acknowledge sends the acknowledgements in order of arrival. Each
-// connection has its own window, since the next one may use the packet ids again.
+// The transport calls a handler for each message in order of arrival, and the handler puts the message into
+// the window. feed appends the messages one at a time. If the gateway rejects one (ingest.ErrFull), feed
+// retries it while later messages wait in the broker's queue. acknowledge sends the acknowledgments in order
+// of arrival. Each connection has its own window, since the next connection may reuse the packet IDs.
 //
-// # A full window
+// # Full window
 //
-// Config.Window limits the messages in the window, and WindowBytesMax their bytes. If the
-// window is full, the handler waits, and the connection is not read. Then PINGRESP
-// can't be read either, so the handler waits for at most 10 s. After that the
-// connection ends without acknowledgements, and the source connects again. With QoS 1 and
-// 2 this happens only if the broker sends more unacknowledged messages than Config.Window.
+// Config.Window limits the number of messages in the window, and WindowBytesMax limits their size. While the
+// window is full, the handler blocks and the connection is not read. Because PINGRESP cannot be read either,
+// the handler blocks for at most 10 s. After that the connection is closed without acknowledgments, and the
+// source reconnects. With QoS 1 and 2, this happens only if the broker has more unacknowledged messages in
+// flight than Config.Window.
 //
 // # Messages that are not stored
 //
-//   - QoS 0 messages that the gateway refuses. The broker does not send them again. If the disk is full, subscribers
-//     on site still get them: see [Source.SetUnstored].
-//   - Messages that can't become a record: the topic begins with $, or the message is larger than a batch. They are
-//     acknowledged, so that the next ones can follow.
-//   - Retained messages that the broker sends after SUBSCRIBE, if the site has their value: see [snapshots]. A live message
-//     with the retain flag is stored.
-//   - The site's own records, which it has drained to this broker or to one that passes them on.
+//   - QoS 0 messages that the gateway rejects. The broker does not redeliver them. If the disk is full, local
+//     subscribers still receive them; see [Source.SetUnstored].
+//   - Messages that cannot become a record, because the topic starts with $ or the message is larger than a
+//     batch. They are acknowledged so that they do not block later messages.
+//   - Retained messages that the broker sends after SUBSCRIBE, if the site already has their value; see
+//     [snapshots]. A live message with the retain flag is always stored.
+//   - The site's own records, which it drained to this broker or to one that forwards them.
 //
-// [Status] counts all four. Further copies of a message for overlapping subscriptions are not stored either: see [subscription].
+// [Status] counts all four kinds. Duplicate copies of a message caused by overlapping subscriptions are not
+// stored either; see [subscription].
 //
 // # Loops
 //
-// If the site drains to an MQTT broker ([Uplink]), its records may come back. With MQTT 5 they have a mark
-// (message.Origin), which all gateways of the site recognise, whatever name the broker has. MQTT 3.1.1 has no place for a
-// mark, and equal payloads prove nothing, since devices repeat them. So a second rule needs no mark: a message of the
-// uplink's broker is not drained back to it. Then an own record is stored twice, but it does not circle.
+// If the site drains to an MQTT broker ([Uplink]), its records may come back through a source. With MQTT 5
+// they carry a marker ([record.Origin]) that every gateway of the site recognizes, whatever the broker's
+// name. MQTT 3.1.1 has no place for a marker, and identical payloads prove nothing, since devices repeat
+// them. A second rule therefore works without one: a message read from the uplink's broker is never drained
+// back to it. One of the site's own records is then stored twice, but it does not loop.
 //
-// On the connection of the uplink, No Local keeps them away, or else [echoes] recognizes them.
+// On the uplink's own connection, the No Local option suppresses such records, or failing that, [echoes]
+// recognizes them.
 //
-// A bridge of the source's broker also brings records back, without a mark. The gateway refuses it: see [Source.Loops].
+// A bridge on the source's broker can also bring records back, without a marker. The gateway rejects such a
+// bridge; see [Source.Loops].
 //
-// # Settings of the broker
+// # Broker configuration
 //
-// The broker can lose messages before the gateway gets them. docs/devices.md has the settings to
-// change. If the broker has lost the session, Status.SessionsLost counts this.
+// The broker can lose messages before the gateway receives them. docs/devices.md lists the broker options to
+// change. Status.SessionsLost counts how often the broker has lost the session.
 //
-// Only one gateway may use a client id: a broker closes the older of two connections with the same one.
-// Shared subscriptions ($share) are not allowed, since messages for a dead gateway would wait in its session.
+// Only one gateway may use a given client ID, because a broker closes the older of two connections with the
+// same ID. Shared subscriptions ($share) are not allowed, since messages for a dead gateway would be stuck in
+// its session.
 package source

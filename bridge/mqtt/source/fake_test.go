@@ -25,8 +25,8 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// fakeBroker accepts the source's connections. Tests with it run in a synctest bubble, so a goroutine that is
-// left after Run fails the test.
+// fakeBroker accepts the source's connections. Tests that use it run in a synctest bubble, so any goroutine
+// that outlives Run fails the test.
 type fakeBroker struct {
 	t     *testing.T
 	conns chan *brokerConn
@@ -37,7 +37,7 @@ type brokerConn struct {
 	t       *testing.T
 	conn    net.Conn
 	in      chan packets.ControlPacket // packets from the source; closed with the connection
-	noPings atomic.Bool                // don't answer PINGREQ
+	noPings atomic.Bool                // don't respond to PINGREQ
 }
 
 func newFakeBroker(t *testing.T) *fakeBroker { return &fakeBroker{t: t, conns: make(chan *brokerConn)} }
@@ -77,7 +77,7 @@ func (c *brokerConn) read() {
 
 func (c *brokerConn) send(packet packets.ControlPacket) error { return packet.Write(c.conn) }
 
-// accept waits for a connection and answers CONNECT. session is the flag "session present".
+// accept waits for a connection and responds to CONNECT. session is the Session Present flag.
 func (b *fakeBroker) accept(session bool) *brokerConn {
 	b.t.Helper()
 	p := <-b.conns
@@ -120,7 +120,8 @@ func expect[T packets.ControlPacket](p *brokerConn) T {
 	return want
 }
 
-// expectAcks waits until the source is idle, and checks the packet ids of its PUBACKs since the last call.
+// expectAcks waits until the source is idle, and checks the packet IDs of the PUBACKs that it has sent since
+// the last call.
 func (c *brokerConn) expectAcks(want ...uint16) {
 	c.t.Helper()
 	synctest.Wait()
@@ -129,7 +130,7 @@ func (c *brokerConn) expectAcks(want ...uint16) {
 	}
 }
 
-// acks reads the packets that have arrived, and returns the packet ids of the PUBACKs.
+// acks reads the packets that have arrived and returns the packet IDs of the PUBACKs.
 func (c *brokerConn) acks() (ids []uint16) {
 	c.t.Helper()
 	for {
@@ -158,7 +159,8 @@ func on(topic string) publishOption     { return func(p *packets.PublishPacket) 
 func qos(q byte) publishOption          { return func(p *packets.PublishPacket) { p.Qos = q } }
 func payload(b []byte) publishOption    { return func(p *packets.PublishPacket) { p.Payload = b } }
 
-// publish sends a QoS 1 message for each number in [from, to], which is its packet id and payload.
+// publish sends a QoS 1 message for each number in [from, to], using the number as both packet ID and
+// payload.
 func (c *brokerConn) publish(from, to int, options ...publishOption) error {
 	for i := from; i <= to; i++ {
 		m := packets.NewControlPacket(packets.Publish).(*packets.PublishPacket)
@@ -173,7 +175,7 @@ func (c *brokerConn) publish(from, to int, options ...publishOption) error {
 	return nil
 }
 
-// write sends any bytes.
+// write sends raw bytes.
 func (c *brokerConn) write(b ...byte) { c.conn.Write(b) }
 
 // awaitClose waits until the source has closed the connection.
@@ -188,8 +190,8 @@ type fakeAppender struct {
 	records []string // values, in the order of Append
 	pending []completion
 	manual  bool  // commit only when the test calls commit
-	refuse  error // the result of Append, if not nil
-	calls   int   // of Append
+	refuse  error // if not nil, Append returns this error
+	calls   int   // number of calls to Append
 }
 
 type completion struct {
@@ -215,7 +217,7 @@ func (a *fakeAppender) Append(_ context.Context, _ metadata.PartitionID, r *batc
 	return nil
 }
 
-// commit completes all pending records, the latest first.
+// commit completes all pending records, newest first.
 func (a *fakeAppender) commit(err error) {
 	a.mu.Lock()
 	pending := a.pending
@@ -247,7 +249,8 @@ func (a *fakeAppender) expectStored(t *testing.T, want []string) {
 	}
 }
 
-// expectError waits until the source is idle. It must have no connection, and an error with this text.
+// expectError waits until the source is idle, and checks that it is disconnected with an error that contains
+// text.
 func expectError(t *testing.T, s *Source, text string) {
 	t.Helper()
 	synctest.Wait()
@@ -256,7 +259,7 @@ func expectError(t *testing.T, s *Source, text string) {
 	}
 }
 
-// fakeRouter routes all messages to one partition, except those with a topic below bad/.
+// fakeRouter routes all messages to one partition, except those with a topic under bad/.
 type fakeRouter struct{}
 
 func (fakeRouter) Map(p *packet.Publish, r *batch.Record) (metadata.PartitionID, error) {
@@ -277,7 +280,7 @@ func rules(qos int, filters ...string) (all topicmap.Rules) {
 	return all
 }
 
-// start runs a source with a fakeBroker until the end of the test, or until the returned function is called.
+// start runs a source with a fakeBroker until the test ends or the returned function is called.
 func start(t *testing.T, config Config, a Appender, prepare ...func(*Source)) (*Source, *fakeBroker, func()) {
 	t.Helper()
 	config.Protocol = client.V311
@@ -293,7 +296,7 @@ func start(t *testing.T, config Config, a Appender, prepare ...func(*Source)) (*
 	return s, b, run(t, s)
 }
 
-// run runs s until the end of the test, or until stop is called.
+// run runs s until the test ends or stop is called.
 func run(t *testing.T, s *Source) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -308,7 +311,7 @@ func run(t *testing.T, s *Source) (stop func()) {
 	return stop
 }
 
-// numbers returns the payloads of the messages from to to.
+// numbers returns the payloads of the messages in [from, to].
 func numbers(from, to int) (s []string) {
 	for i := from; i <= to; i++ {
 		s = append(s, fmt.Sprint(i))
@@ -316,7 +319,7 @@ func numbers(from, to int) (s []string) {
 	return s
 }
 
-// withoutDuplicates returns the first of each value in s.
+// withoutDuplicates returns the first occurrence of each value in s.
 func withoutDuplicates(s []string) (first []string) {
 	seen := make(map[string]bool)
 	for _, v := range s {
@@ -328,7 +331,7 @@ func withoutDuplicates(s []string) (first []string) {
 	return first
 }
 
-// ids returns the packet ids of the messages from to to.
+// ids returns the packet IDs of the messages in [from, to].
 func ids(from, to int) (s []uint16) {
 	for i := from; i <= to; i++ {
 		s = append(s, uint16(i))

@@ -18,25 +18,26 @@ import (
 )
 
 const (
-	// maxPacketSize limits the packets that are read whole, in bytes. No batch is larger.
+	// maxPacketSize is the size in bytes of the largest packet that is read in full. No batch can be larger.
 	maxPacketSize = pahoconn.PacketBytesMax
-	// messageBytesMax limits the size of topic and payload. pahoconn may have cut off the end of a larger message.
+	// messageBytesMax limits the combined size of topic and payload. A larger message may have been truncated
+	// by pahoconn.
 	messageBytesMax = maxPacketSize - 5
 )
 
 var errTooLarge = fmt.Errorf("larger than %d bytes", messageBytesMax)
 
-// errSkipped is the result for a message that is not stored, and has been counted.
+// errSkipped is returned for a message that is not stored and has already been counted.
 var errSkipped = errors.New("skipped")
 
-// handle puts a message into the window. It is called for one message after the other. invalid is the reason why the message can't
-// become a record, or nil.
+// handle puts a message into the window. Calls must not be concurrent. invalid is the reason that the message
+// cannot become a record, or nil.
 func (c *connection) handle(m *inbound, invalid error) {
 	if c.ctx.Err() != nil {
-		return // the broker sends it again on the next connection
+		return // the broker redelivers it on the next connection
 	}
 	c.state.received.Add(1)
-	canAck := true // without storing the message
+	canAck := true // it can be acknowledged without being stored
 	switch {
 	case invalid != nil:
 		c.reject(m, invalid)
@@ -47,7 +48,8 @@ func (c *connection) handle(m *inbound, invalid error) {
 		canAck = false
 		c.snapshots.classify(m, c.hasIDs)
 	}
-	// While the disk is full, only the uplink frees it. So a QoS 0 message must not keep the uplink's acknowledgments from being read.
+	// When the disk is full, only the uplink can free space, so a QoS 0 message must not block the reading of
+	// the uplink's acknowledgments.
 	timeout := c.timing.windowFull
 	mayDrop := c.isShared && m.QoS == 0 && c.state.isWaiting()
 	if mayDrop {
@@ -57,11 +59,11 @@ func (c *connection) handle(m *inbound, invalid error) {
 	case err == errWindowFull && mayDrop:
 		c.dropQoS0(err)
 	case err != nil:
-		c.fail(err) // the broker sends this message again on the next connection. Later ones must not be stored before it
+		c.fail(err) // the broker redelivers this message on the next connection; later ones must not be stored before it
 	}
 }
 
-// isOwn reports whether m is a record that the site has sent upstream.
+// isOwn reports whether m is a record that this site sent upstream.
 func (c *connection) isOwn(m *inbound) bool {
 	mayBeEcho := c.isShared && c.protocol == client.V311 && !m.Retain
 	if mayBeEcho {
@@ -81,7 +83,7 @@ func (c *connection) feed() {
 		rec = batch.Record{Headers: rec.Headers[:0]}
 		switch err := c.store(m, &rec, seq); {
 		case err == nil:
-			continue // Complete allows the acknowledgement
+			continue // Complete will allow the acknowledgment
 		case c.ctx.Err() != nil:
 			return
 		case err != errSkipped:
@@ -92,7 +94,8 @@ func (c *connection) feed() {
 	}
 }
 
-// store gives a message its topic on site, and appends it. A message that matches no rule keeps its topic, as in Mosquitto.
+// store maps a message to its local topic and appends it. As in Mosquitto, a message that matches no rule
+// keeps its topic.
 func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 	remote := m.Topic
 	local, _ := c.toLocal.Map(record.UnsafeString(remote))
@@ -107,7 +110,7 @@ func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 			c.state.skipped.Add(1)
 			return errSkipped
 		}
-		if isFirst || !c.mayBeQueued() { // a change of a known value is no older than the last connection
+		if isFirst || !c.mayBeQueued() { // a change to a known value is no older than the previous connection
 			rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSnapshot, Value: []byte("1")})
 		}
 	}
@@ -124,8 +127,8 @@ func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 	return err
 }
 
-// SetUnstored sets the function that gets the QoS 0 records which a full disk has rejected, for the subscribers on site. It must
-// not block, nor keep the record. SetUnstored is called before Run.
+// SetUnstored sets the function that passes QoS 0 records to local subscribers when they are rejected because
+// the disk is full. f must not block or retain the record. SetUnstored must be called before Run.
 func (s *Source) SetUnstored(f func(metadata.PartitionID, *batch.Record)) { s.unstored = f }
 
 // dropQoS0 counts a QoS 0 message that the gateway could not store.
@@ -134,8 +137,8 @@ func (c *connection) dropQoS0(err error) {
 	c.state.setError(fmt.Errorf("mqtt source %s: a QoS 0 message was dropped: %w", c.config.URL, err))
 }
 
-// append appends a record, and retries if the gateway refuses it. It returns an error if the record can't be
-// stored, if it is refused and has QoS 0, or if the connection has ended.
+// append appends a record, retrying while the gateway rejects it. It returns an error if the record can never
+// be stored, if a QoS 0 record is rejected, or if the connection has closed.
 func (c *connection) append(p metadata.PartitionID, r *batch.Record, qos byte, seq uint64) error {
 	pause := retry.Backoff{Min: c.timing.retryMin, Max: c.timing.retryMax}
 	for isRetry := false; ; isRetry = true {
@@ -165,7 +168,7 @@ func (c *connection) append(p metadata.PartitionID, r *batch.Record, qos byte, s
 	}
 }
 
-// acknowledge sends acknowledgements in order of arrival, until ctx ends or the window is finished.
+// acknowledge sends acknowledgments in order of arrival, until ctx is canceled or the window is finished.
 func (c *connection) acknowledge(ctx context.Context) {
 	var messages []*inbound
 	for {
@@ -182,7 +185,7 @@ func (c *connection) acknowledge(ctx context.Context) {
 // reject counts a message that can never be stored.
 func (c *connection) reject(m *inbound, err error) {
 	c.state.rejected.Add(1)
-	text := fmt.Sprintf("message on topic %.100q: %v", m.Topic, err) // without its size, since a large payload was cut off
+	text := fmt.Sprintf("message on topic %.100q: %v", m.Topic, err) // the size is omitted, since a large payload has been truncated
 	c.state.set(func(s *Status) { s.LastRejected = text })
 	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "reason", err, "message", text)
 }

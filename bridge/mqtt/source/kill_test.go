@@ -22,7 +22,8 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// The kill test runs the Source in a child process: this test binary again, with these environment variables.
+// The kill test runs the Source in a child process, by re-executing the test binary with these environment
+// variables.
 const (
 	childURL  = "CISTERN_TEST_SOURCE_URL"
 	childFile = "CISTERN_TEST_SOURCE_FILE"
@@ -97,12 +98,12 @@ func (g *groupCommit) run() {
 	}
 }
 
-// killWindow is small, so that one run of the child does not get all messages.
+// killWindow is small so that a single run of the child does not receive all messages.
 const killWindow = 100
 
 func TestKill(t *testing.T) { killTest(t, 2000, 5) }
 
-// killTest publishes messages while the child process is killed several times. All messages must be in the
+// killTest publishes messages while repeatedly killing the child process. All messages must end up in the
 // file, in order apart from duplicates.
 func killTest(t *testing.T, messages, kills int) {
 	m := startMosquitto(t, fmt.Sprintf("max_inflight_messages %d\nmax_queued_messages 0", killWindow))
@@ -124,8 +125,8 @@ func killTest(t *testing.T, messages, kills int) {
 	c.kill()
 	waitForToken(t, await.Value(t, published, "the publisher"))
 	r := countErrors(t, file, messages)
-	// The number of duplicates is not limited: after a reconnect,
-	// Mosquitto 2.0.11 sends more than max_inflight_messages.
+	// The number of duplicates is not checked, because Mosquitto 2.0.11 sends more than max_inflight_messages
+	// after a reconnect.
 	t.Logf("%d messages, %d kills: %d lost, %d duplicates, %d out of order", messages, kills, r.lost, r.duplicates, r.unordered)
 	if r.lost > 0 || r.unordered > 0 {
 		t.Errorf("got %d lost messages and %d out of order, want none", r.lost, r.unordered)
@@ -140,7 +141,8 @@ func subscribeOnce(t *testing.T, m *mosquitto) {
 	stop()
 }
 
-// publishPaced publishes the numbers from 1, up to 2,000/s, and returns the last token.
+// publishPaced publishes consecutive numbers starting at 1, at up to 2,000 per second, and returns the last
+// token.
 func publishPaced(c mqtt.Client, messages int) (last mqtt.Token) {
 	for n := range messages {
 		if n%10 == 0 {
@@ -157,8 +159,8 @@ type childProcess struct {
 	lines chan string // the last record of each commit
 }
 
-// testBinary returns a command that runs this test binary,
-// in an emulator if the tests run in one (go test -exec).
+// testBinary returns a command that runs this test binary, under an emulator if the tests are running in one
+// (go test -exec).
 func testBinary() *exec.Cmd {
 	if emulator := os.Getenv("CISTERN_EMULATOR"); emulator != "" {
 		return exec.Command(emulator, os.Args[0])
@@ -196,7 +198,7 @@ func (c *childProcess) commit() string {
 	c.t.Helper()
 	last := await.Value(c.t, c.lines, "a commit")
 	if last == "" {
-		c.t.Fatal("the child has ended")
+		c.t.Fatal("the child has exited")
 	}
 	return last
 }

@@ -23,16 +23,17 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Uplink is the MQTT broker to which the site drains its records. They may come back through a source.
+// Uplink describes the MQTT broker to which the site drains its records, which may come back through a
+// source.
 type Uplink struct {
 	URL    string
-	Prefix string         // of all topics there
-	Topics topicmap.Rules // of a bridge, with Prefix applied; nil if the uplink sends all records
+	Prefix string         // prefix of all topics on that broker
+	Topics topicmap.Rules // a bridge's rules, with Prefix applied; nil if the uplink sends all records
 	Origin record.Origin
 	IsV311 func() bool // reports whether the uplink's broker supports only MQTT 3.1.1
 }
 
-// SetUplink makes the source recognise the site's own records. It is called before Run.
+// SetUplink lets the source recognize the site's own records. It must be called before Run.
 func (s *Source) SetUplink(u Uplink) {
 	s.uplink = &u
 	if u.Topics != nil {
@@ -56,8 +57,8 @@ func (s *Source) overlaps(filter string) bool {
 	return slices.ContainsFunc(s.subscriptions, func(sub *subscription) bool { return packet.Overlap(sub.filter, filter) })
 }
 
-// isCentre reports whether the source's broker is the centre: host and port are the same, or have the same
-// address. With TLS the address says nothing, since it may serve many brokers.
+// isCentre reports whether the source's broker is the upstream: the ports are equal, and the hosts are equal
+// or resolve to the same address. With TLS the address is ignored, since one address may serve many brokers.
 func (s *Source) isCentre(ctx context.Context) bool {
 	if s.uplink == nil {
 		return false
@@ -71,7 +72,7 @@ func (s *Source) isCentre(ctx context.Context) bool {
 	return slices.ContainsFunc(resolve(ctx, host), func(a netip.Addr) bool { return slices.Contains(others, a) })
 }
 
-// splitURL returns the parts of a broker's URL, which agent/config has checked.
+// splitURL splits a broker URL that agent/config has already validated.
 func splitURL(text string) (host, port string, isTLS bool) {
 	u, err := url.Parse(text)
 	if err != nil {
@@ -83,7 +84,7 @@ func splitURL(text string) (host, port string, isTLS bool) {
 	return u.Hostname(), cmp.Or(u.Port(), "1883"), false
 }
 
-// lookUpTimeout bounds a request for addresses. A local broker has to be read while the uplink is down.
+// lookUpTimeout bounds a DNS lookup, since a local broker must still be read while the uplink is down.
 const lookUpTimeout = 3 * time.Second
 
 // resolve returns the addresses of a host, or nil.
@@ -97,25 +98,27 @@ func resolve(ctx context.Context, host string) []netip.Addr {
 	return all
 }
 
-// wouldReturn reports whether a message must be kept from the uplink, since it came from the upstream. local and remote are its topics.
+// wouldReturn reports whether a message came from the upstream and must therefore not be drained back to it.
+// local and remote are its topics.
 func (c *connection) wouldReturn(local, remote string) bool {
 	switch {
 	case !c.isFromCentre:
 		return false
 	case c.isShared: // like Mosquitto, a bridge sends nothing back
 		return true
-	case c.uplink.Topics == nil: // the upstream has it already. Sites that read each other's topics would also pass it back and forth
+	case c.uplink.Topics == nil: // the upstream already has it, and sites that read each other's topics would pass it back and forth
 		return strings.HasPrefix(remote, c.uplink.Prefix)
 	}
-	// A second bridge to the same broker may copy messages to other topics there, unless this source would read them again.
+	// A second bridge to the same broker may copy messages to other topics there, unless this source would
+	// read them back.
 	back, rule := c.toRemote.Map(local)
 	return rule != nil && c.overlaps(back)
 }
 
-// loopWarning returns a text if the site's own records may come back without being recognised, else "". protocol and
-// isFromCentre are of the source's connection.
+// loopWarning returns a warning if the site's own records may come back unrecognized, or "" otherwise. The
+// arguments describe the source's connection.
 func (s *Source) loopWarning(protocol client.Protocol, isFromCentre bool) string {
-	isShared := s.login == nil // No Local or echoes take care of it
+	isShared := s.login == nil // handled by No Local or echoes
 	hasMarks := protocol == "" || protocol == client.V5
 	if isShared || hasMarks || s.uplink == nil {
 		return ""
@@ -127,19 +130,20 @@ func (s *Source) loopWarning(protocol client.Protocol, isFromCentre bool) string
 	case isFromCentre:
 		return fmt.Sprintf("%s is also the uplink's broker, and supports only MQTT 3.1.1: drained records that match topics are stored on site a second time", s.config.URL)
 	case s.uplink.IsV311():
-		return fmt.Sprintf("%s and the uplink's broker support only MQTT 3.1.1: if they are the same broker, drained records that match topics circle without end", s.config.URL)
+		return fmt.Sprintf("%s and the uplink's broker support only MQTT 3.1.1: if they are the same broker, drained records that match topics loop forever", s.config.URL)
 	}
 	return ""
 }
 
-// Bridge is a bridge of another broker that is connected to the gateway.
+// Bridge is another broker's bridge connection to the gateway.
 type Bridge struct {
 	Address netip.Addr
-	// Notice is the topic below $SYS on which the bridge reports its state, at its own broker too; "": it reports none.
+	// Notice is the $SYS topic on which the bridge reports its state, including to its own broker. It is ""
+	// if the bridge reports none.
 	Notice string
 }
 
-// Loops reports whether the source would read again the messages that a bridge gets for filter.
+// Loops reports whether the source would read back the messages that a bridge receives for filter.
 func (s *Source) Loops(ctx context.Context, b Bridge, filter string) bool {
 	if !s.overlaps(filter) {
 		return false
@@ -153,11 +157,12 @@ func (s *Source) Loops(ctx context.Context, b Bridge, filter string) bool {
 	return slices.Contains(resolve(ctx, host), b.Address)
 }
 
-// versionTopic has a retained message at each Mosquitto. A client that gets it may read $SYS.
+// versionTopic has a retained message on every Mosquitto broker. A client that receives it is allowed to read
+// $SYS.
 const versionTopic = "$SYS/broker/version"
 
-// hasNotice reports whether the source's broker has a bridge's notice. It uses a connection of its own, since some brokers
-// close one that subscribes to a forbidden topic.
+// hasNotice reports whether a bridge's notice exists on the source's broker. It uses a separate connection,
+// since some brokers disconnect a client that subscribes to a forbidden topic.
 func (s *Source) hasNotice(ctx context.Context, topic string) (has, isKnown bool) {
 	settings, err := s.settings()
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/eclipse/paho.mqtt.golang/packets"
 )
 
-// The broker sends these bytes instead of SUBACK. The source
-// must close the connection with an error, and connect again.
+// The broker sends these bytes instead of SUBACK. The source must close the connection with an error and
+// reconnect.
 func TestMalformedPacketEndsConnection(t *testing.T) {
 	packet := func(b ...byte) func(*brokerConn, uint16) { return func(p *brokerConn, _ uint16) { p.write(b...) } }
 	for _, c := range []struct {
@@ -43,9 +43,9 @@ func TestMalformedPacketEndsConnection(t *testing.T) {
 		{"PUBLISH to a topic with invalid UTF-8", packet(0x32, 5, 0, 1, 0xff, 0, 1)},
 		{"PUBREL without a packet id", packet(0x62, 0)},
 		{"PINGRESP with a body", packet(0xd0, 1, 0)},
-		{"end inside a packet", func(p *brokerConn, _ uint16) { p.write(0x32, 10, 0); p.conn.Close() }},
-		{"end inside a length", func(p *brokerConn, _ uint16) { p.write(0x32, 0x80); p.conn.Close() }},
-		{"end inside a payload of 200 MiB", func(p *brokerConn, _ uint16) {
+		{"EOF inside a packet", func(p *brokerConn, _ uint16) { p.write(0x32, 10, 0); p.conn.Close() }},
+		{"EOF inside a length", func(p *brokerConn, _ uint16) { p.write(0x32, 0x80); p.conn.Close() }},
+		{"EOF inside a payload of 200 MiB", func(p *brokerConn, _ uint16) {
 			p.write(append([]byte{0x32, 0x80, 0x80, 0x80, 0x64, 0, 1, 'a', 0, 1}, large(70_000)...)...)
 			p.conn.Close()
 		}},
@@ -60,7 +60,7 @@ func TestMalformedPacketEndsConnection(t *testing.T) {
 				go c.send(p, subscribe.MessageID)
 				p.awaitClose()
 				if took := time.Since(began); took > 0 {
-					t.Errorf("the connection was closed after %s, want at once", took)
+					t.Errorf("the connection was closed after %s, want immediately", took)
 				}
 				synctest.Wait()
 				st := s.Status()
@@ -78,7 +78,7 @@ func TestMalformedPacketEndsConnection(t *testing.T) {
 func TestFirstPacketMustBeConnack(t *testing.T) {
 	for _, first := range [][]byte{
 		{0x20, 2, 0, 6},           // an unknown code, which paho treats as success
-		{0x20, 2, 0, 5},           // not authorised
+		{0x20, 2, 0, 5},           // not authorized
 		{0x20, 3, 0, 0, 0},        // MQTT 5
 		{0x20, 2, 2, 0},           // reserved flag
 		{0x20, 0},                 // too short: paho would panic

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// slowTiming has long timeouts for slow machines, and short pauses between connections.
+// slowTiming returns long timeouts for slow hosts, and a short backoff between connections.
 func slowTiming() timing {
 	t := defaultTiming
 	t.connect, t.subscribe, t.windowFull, t.lastAcks, t.disconnect = await.Limit, await.Limit, await.Limit, await.Limit, await.Limit
@@ -23,7 +23,7 @@ func slowTiming() timing {
 	return t
 }
 
-// mosquitto is a running Mosquitto.
+// mosquitto is a running Mosquitto broker.
 type mosquitto struct {
 	*mosquittotest.Broker
 	t testing.TB
@@ -51,7 +51,7 @@ func (m *mosquitto) publisher() mqtt.Client {
 	return c
 }
 
-// publish publishes the numbers from to to, and waits for the last acknowledgement.
+// publish publishes the numbers in [from, to] and waits for the last acknowledgment.
 func publish(t testing.TB, c mqtt.Client, topic string, from, to int, retain bool) {
 	t.Helper()
 	var last mqtt.Token
@@ -61,16 +61,16 @@ func publish(t testing.TB, c mqtt.Client, topic string, from, to int, retain boo
 	waitForToken(t, last)
 }
 
-// waitForToken waits for the broker's answer to a request of a publisher.
+// waitForToken waits for the broker's response to a publisher's request.
 func waitForToken(t testing.TB, token mqtt.Token) {
 	t.Helper()
-	await.Value(t, token.Done(), "the broker's answer to the publisher")
+	await.Value(t, token.Done(), "the broker's response to the publisher")
 	if err := token.Error(); err != nil {
 		t.Fatalf("publisher: %v", err)
 	}
 }
 
-// openLogin reads the files of config, which must be valid.
+// openLogin reads the credential files named in config, which must be valid.
 func openLogin(config Config) *certs.Login {
 	login, err := config.TLS.Open(config.PasswordFile)
 	if err != nil {

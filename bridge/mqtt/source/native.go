@@ -15,26 +15,28 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// lastSubscribeID is the packet id of the last SUBSCRIBE of a call of subscribe.
+// lastSubscribeID is the packet ID of the last SUBSCRIBE sent by each call to subscribe.
 const lastSubscribeID = packet.IDsMax
 
-// unsubscribeID is the packet id of each UNSUBSCRIBE. Only one is in flight, and no SUBSCRIBE beside it.
+// unsubscribeID is the packet ID of every UNSUBSCRIBE. Only one is in flight at a time, and never together
+// with a SUBSCRIBE.
 const unsubscribeID = lastSubscribeID
 
-// native is the transport over a connection of package client: one of the source's own with MQTT 5, or that of the uplink.
+// native is the transport over a connection from package client, which is either the source's own MQTT 5
+// connection or the uplink's.
 type native struct {
 	*connection
 	version packet.Version
 	send    func(packets []byte) error
 	end     func(clean bool)
 
-	pending   atomic.Int32 // SUBSCRIBEs without a SUBACK
+	pending   atomic.Int32 // SUBSCRIBEs awaiting a SUBACK
 	codes     chan []byte
 	unsubacks chan struct{}
-	acks      []byte // buffer of ack
+	acks      []byte // buffer reused by ack
 }
 
-// useNative makes a connection the transport of c.
+// useNative installs conn as the transport of c.
 func (c *connection) useNative(conn *client.Conn, send func([]byte) error, end func(clean bool)) *native {
 	n := &native{connection: c, version: conn.Protocol.Version(), send: send, end: end, codes: make(chan []byte, 1), unsubacks: make(chan struct{}, 1)}
 	c.transport, c.protocol = n, conn.Protocol
@@ -96,7 +98,7 @@ func (n *native) Receive(h packet.Header, body []byte) error {
 		return n.send(packet.AppendAck(nil, n.version, packet.TypePubcomp, a.PacketID, packet.Success))
 	case packet.TypeSuback:
 		return n.receiveSuback(body)
-	case packet.TypeUnsuback: // whatever its reason codes: mostly there was no such subscription
+	case packet.TypeUnsuback: // ignore the reason codes; usually there was no such subscription
 		retry.Wake(n.unsubacks)
 		return nil
 	}
@@ -110,7 +112,8 @@ func (n *native) receivePublish(h packet.Header, body []byte) error {
 	if h.Cut {
 		invalid = errTooLarge
 	}
-	// A message that can be identified is acknowledged, or the broker would send it again on each connection.
+	// A message that can be identified must be acknowledged, or the broker would redeliver it on every
+	// connection.
 	isIdentified := invalid == nil || m.QoS <= 2 && m.DecodePartly(n.version, body)
 	if !isIdentified || !packet.ValidTopic(m.Topic) || !utf8.Valid(m.Topic) {
 		return fmt.Errorf("%w: a malformed PUBLISH for the topic %.100q", client.ErrProtocol, packet.TopicOf(body))
@@ -131,7 +134,7 @@ func (n *native) receiveSuback(body []byte) error {
 	if a.PacketID != lastSubscribeID {
 		return nil
 	}
-	n.snapshots.expect(time.Now()) // here, since the retained messages follow at once
+	n.snapshots.expect(time.Now()) // must happen here, since the retained messages follow immediately
 	select {
 	case n.codes <- bytes.Clone(a.Reasons):
 		return nil
@@ -156,7 +159,7 @@ func (n *native) subscribe(requests ...request) (<-chan []byte, error) {
 	return n.codes, n.send(packets)
 }
 
-// unsubscribe removes filters from the session, and ends the connection if that fails.
+// unsubscribe removes filters from the session, and closes the connection if that fails.
 func (n *native) unsubscribe(filters []string) {
 	for some := range slices.Chunk(filters, maxFiltersPerPacket) {
 		p := packet.Unsubscribe{PacketID: unsubscribeID}

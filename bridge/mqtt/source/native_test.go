@@ -16,14 +16,15 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// brokerV5 is the broker's end of a connection with MQTT 5.
+// brokerV5 is the broker's end of an MQTT 5 connection.
 type brokerV5 struct {
 	t    *testing.T
 	conn net.Conn
 	in   chan string // the source's PUBACKs and SUBSCRIBEs
 }
 
-// startV5 runs a source in a synctest bubble, and accepts its first connection. The broker grants each subscription.
+// startV5 runs a source in a synctest bubble and accepts its first connection. The broker grants every
+// subscription.
 func startV5(t *testing.T, config Config, a Appender) (*Source, *brokerV5) {
 	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -71,7 +72,7 @@ func (b *brokerV5) serve() {
 	}
 }
 
-// publish sends a message whose payload is its packet id, for these subscriptions.
+// publish sends a message for the given subscriptions, with its packet ID as the payload.
 func (b *brokerV5) publish(id uint16, topic string, subscriptions ...uint32) {
 	p := packet.Publish{QoS: 1, PacketID: id, Topic: []byte(topic), Payload: fmt.Append(nil, id)}
 	p.Properties.AddSubscriptions(subscriptions)
@@ -90,7 +91,8 @@ func (b *brokerV5) expectAcks(want string) {
 	}
 }
 
-// With MQTT 5 too, a message is acknowledged after its commit and in order, also behind one that can't be stored.
+// With MQTT 5 as well, messages are acknowledged after their commit and in order, even behind one that cannot
+// be stored.
 func TestAckAfterCommitWithMQTT5(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{manual: true}
@@ -136,7 +138,7 @@ func TestMalformedPacketWithMQTT5(t *testing.T) {
 	}
 }
 
-// Of the copies for overlapping subscriptions, one is stored. In doubt, a copy is stored.
+// Only one of the copies for overlapping subscriptions is stored. When in doubt, the source stores a copy.
 func TestOverlappingSubscriptions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, config := &fakeAppender{}, testConfig
@@ -157,12 +159,12 @@ func TestOverlappingSubscriptions(t *testing.T) {
 	})
 }
 
-// While the disk is full, QoS 0 messages don't keep the uplink from reading its acknowledgments.
+// While the disk is full, QoS 0 messages do not block the uplink from reading its acknowledgments.
 func TestSharedConnectionIsNotBlockedByQoS0(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewShared(t.Context(), testConfig, nil, fakeRouter{}, &fakeAppender{refuse: ingest.ErrFull}, slog.New(slog.DiscardHandler))
 		conn := &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}
-		r := s.Attach(client.Shared{Conn: conn, Send: func([]byte) error { return nil }, Fail: func(err error) { t.Errorf("the connection has ended: %v", err) }})
+		r := s.Attach(client.Shared{Conn: conn, Send: func([]byte) error { return nil }, Fail: func(err error) { t.Errorf("the connection was closed: %v", err) }})
 		defer r.Detach(context.Canceled)
 		for i := range 3 * testConfig.Window {
 			p := packet.Publish{Topic: []byte("plant/a")}

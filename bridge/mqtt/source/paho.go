@@ -18,14 +18,15 @@ type paho struct {
 	client *pahoconn.Client
 }
 
-// dialPaho connects with MQTT 3.1.1. Paho reads at once, so its handler waits until the connection is known to be more than a probe.
+// dialPaho connects with MQTT 3.1.1. Paho starts reading immediately, so its handler blocks until the
+// connection is known not to be a probe.
 func (c *connection) dialPaho(settings *client.Config, protocol client.Protocol) (o opened, isPresent bool, err error) {
 	attempt, end := context.WithCancelCause(c.ctx)
 	config := pahoconn.Config{Config: *settings, Bridge: protocol == client.V311Bridge, CloseTimeout: c.timing.disconnect, Lost: end}
 	config.Subscribed = c.snapshots.expect
 	conn, err := pahoconn.Dial(c.ctx, config, func(o *mqtt.ClientOptions) {
 		o.SetCleanSession(c.config.CleanSession).SetAutoAckDisabled(true).SetOrderMatters(true)
-		o.SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { // set before the connect, since a resumed session sends messages at once
+		o.SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { // set before connecting, since a resumed session delivers messages immediately
 			if retry.Await(attempt, c.ready) == nil && attempt.Err() == nil {
 				c.handlePaho(m)
 			}
@@ -61,14 +62,14 @@ func (c *connection) handlePaho(m mqtt.Message) {
 	c.handle(in, invalid)
 }
 
-// subscribe gets one request, since MQTT 3.1.1 has no subscription identifiers.
+// subscribe is only ever passed one request, since MQTT 3.1.1 has no subscription identifiers.
 func (p *paho) subscribe(requests ...request) (<-chan []byte, error) {
 	subscriptions, filters := requests[0].subscriptions, map[string]byte{}
 	for _, s := range subscriptions {
 		filters[s.filter] = s.qos
 	}
-	// The default handler gets all messages. Paho would call a handler
-	// given here twice for a message that matches two filters.
+	// Let the default handler receive all messages. Paho would call a handler passed here twice for a message
+	// that matches two filters.
 	token := p.client.SubscribeMultiple(filters, nil).(*mqtt.SubscribeToken)
 	result := make(chan []byte, 1)
 	go func() {
@@ -98,12 +99,12 @@ func (p *paho) ack(messages []*inbound) {
 
 func (p *paho) close(clean bool) {
 	if clean {
-		p.publishState(client.StateDown) // DISCONNECT drops the will
+		p.publishState(client.StateDown) // DISCONNECT discards the will
 	}
 	p.client.Close(clean)
 }
 
-// publishState does for paho what client.Session.StateTopic describes.
+// publishState implements client.Session.StateTopic for paho.
 func (p *paho) publishState(state string) {
 	if topic := p.config.RemoteStateTopic; topic != "" {
 		p.client.Publish(topic, 0, true, state).WaitTimeout(p.timing.disconnect)

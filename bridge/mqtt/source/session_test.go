@@ -12,7 +12,7 @@ import (
 )
 
 func TestCleanStop(t *testing.T) {
-	t.Run("waits for running commits", func(t *testing.T) {
+	t.Run("waits for in-flight commits", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			a := &fakeAppender{manual: true}
 			_, b, stop := start(t, testConfig, a)
@@ -37,7 +37,7 @@ func TestCleanStop(t *testing.T) {
 			began := time.Now()
 			stop()
 			if took := time.Since(began); took > 3*time.Second {
-				t.Errorf("the stop took %s, want at most 3 s", took)
+				t.Errorf("stopping took %s, want at most 3 s", took)
 			}
 			expect[*packets.DisconnectPacket](p)
 			a.commit(nil)
@@ -63,13 +63,13 @@ func TestCleanStop(t *testing.T) {
 			began := time.Now()
 			stop()
 			if took := time.Since(began); took > time.Second {
-				t.Errorf("the stop took %s, want at most 1 s", took)
+				t.Errorf("stopping took %s, want at most 1 s", took)
 			}
 		})
 	})
 }
 
-// Refused filters are shown in the status, and subscribed again later.
+// Rejected filters are shown in the status and retried later.
 func TestRefusedSubscriptions(t *testing.T) {
 	config := testConfig
 	config.Topics = rules(1, "a/#", "b/#", "c/#")
@@ -98,7 +98,7 @@ func TestRefusedSubscriptions(t *testing.T) {
 			t.Errorf("status: got %+v, want a connection and an error", st)
 		}
 
-		// Only the refused filter is subscribed again.
+		// Only the rejected filter is retried.
 		subscribe = expect[*packets.SubscribePacket](p)
 		if !slices.Equal(subscribe.Topics, []string{"b/#"}) {
 			t.Errorf("second SUBSCRIBE: got %v, want b/#", subscribe.Topics)
@@ -113,7 +113,7 @@ func TestRefusedSubscriptions(t *testing.T) {
 		s, b, _ := start(t, config, &fakeAppender{})
 		p := b.accept(false)
 		p.awaitClose() // since SUBACK is missing
-		expectError(t, s, "subscribe: the broker did not answer")
+		expectError(t, s, "subscribe: the broker did not respond")
 	})
 }
 
@@ -148,13 +148,14 @@ func TestReconnectBackoff(t *testing.T) {
 		for i, pause := range pauses[1:] {
 			ceiling := min(defaultTiming.backoffMin<<i, defaultTiming.backoffMax)
 			if pause < ceiling/2 || pause > ceiling+time.Millisecond {
-				t.Errorf("pause %d is %s, want %s to %s", i, pause, ceiling/2, ceiling)
+				t.Errorf("delay %d is %s, want %s to %s", i, pause, ceiling/2, ceiling)
 			}
 		}
 	})
 }
 
-// With MQTT 3.1.1, a filter that another one covers would bring messages twice. It is used only if the broker rejects the wider one.
+// With MQTT 3.1.1, a filter that is covered by another would deliver messages twice, so it is used only if
+// the broker rejects the wider one.
 func TestCoveredFilters(t *testing.T) {
 	config := testConfig
 	config.Topics = rules(1, "a/x", "a/+", "a/#", "b/x", "b/#")

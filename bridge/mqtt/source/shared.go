@@ -12,12 +12,14 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// NewShared returns a source that reads on the connections of the MQTT uplink, as its client.Subscriber. So a bridge needs one
-// connection and one client id for both directions. Of config it uses URL, ClientID, Topics, Window and CleanSession.
+// NewShared returns a source that reads from the MQTT uplink's connections, as its [client.Subscriber]. This
+// way a bridge needs only one connection and one client ID for both directions. It uses only the URL,
+// ClientID, Topics, Window and CleanSession fields of config.
 //
-// unsubscribe has topic filters that are removed from a session which the broker has kept.
+// unsubscribe lists topic filters to remove from a session that the broker has kept.
 //
-// The source is not run. It stores messages until ctx ends. After that it leaves them to the broker, and the uplink goes on.
+// Do not call Run on the source. It stores messages until ctx is canceled. After that it leaves them with the
+// broker, while the uplink keeps running.
 func NewShared(ctx context.Context, config Config, unsubscribe []string, router Router, appender Appender, log *slog.Logger) *Source {
 	s := newSource(config, router, appender, log)
 	s.running, s.uplink = ctx, &Uplink{URL: config.URL, Topics: config.Topics}
@@ -31,7 +33,8 @@ type attachment struct {
 	done sync.WaitGroup
 }
 
-// Attach implements client.Subscriber, for a source from NewShared. The previous Receiver must be detached.
+// Attach implements client.Subscriber for a source from NewShared. The previous Receiver must have been
+// detached.
 func (s *Source) Attach(shared client.Shared) client.Receiver {
 	c := newConnection(s.running, s)
 	c.isShared, c.isFromCentre = true, true
@@ -59,7 +62,8 @@ func (s *Source) Attach(shared client.Shared) client.Receiver {
 	return a
 }
 
-// Wait returns when a source from NewShared, whose context has ended, has sent its last acknowledgments.
+// Wait blocks until a source from NewShared, whose context has been canceled, has sent its final
+// acknowledgments.
 func (s *Source) Wait() {
 	s.attached.Lock()
 	defer s.attached.Unlock()
@@ -85,13 +89,15 @@ func (a *attachment) Publishing(p *packet.Publish) {
 }
 
 const (
-	// catchUpTimeout bounds CatchUp, since inbound messages may never pause, or wait for the uplink to free the disk.
+	// catchUpTimeout bounds CatchUp, since inbound messages may never let up, or may be waiting for the
+	// uplink to free disk space.
 	catchUpTimeout = 5 * time.Second
-	// catchUpInterval is how often CatchUp looks at the window.
+	// catchUpInterval is how often CatchUp polls the window.
 	catchUpInterval = 10 * time.Millisecond
 )
 
-// CatchUp implements client.Receiver. A broker begins to send the session's queue before it responds to SUBSCRIBE.
+// CatchUp implements client.Receiver. It relies on the broker starting to send the session's queue before it
+// responds to SUBSCRIBE.
 func (a *attachment) CatchUp() {
 	if !a.config.Topics.HasTwoWay() {
 		return
@@ -109,20 +115,23 @@ func (a *attachment) HasReceivedRetained(topic string) bool {
 }
 
 const (
-	// echoTimeout is how long an echo is expected. If the broker sends none, an equal message within this time is mistaken for it.
+	// echoTimeout is how long an echo is expected. If the broker sends none, an identical message within this
+	// time is mistaken for it.
 	echoTimeout = 30 * time.Second
-	// maxEchoes bounds the expected echoes. Older ones are forgotten, and stored a second time if they arrive.
+	// maxEchoes limits the number of expected echoes. Older ones are forgotten, and are stored a second time
+	// if they do arrive.
 	maxEchoes = 1 << 15
 )
 
-// echoes recognizes the site's own messages on a connection with standard MQTT 3.1.1, which has neither No Local nor a place for a mark.
-// Equal payloads prove nothing, since devices repeat them, but their number does: each published message comes back once. It outlives
-// connections, since the broker queues echoes in the session. The zero value expects none.
+// echoes recognizes the site's own messages on a standard MQTT 3.1.1 connection, which has neither No Local
+// nor a place for a marker. Identical payloads prove nothing, since devices repeat them, but counting them
+// works, because each published message comes back exactly once. The state outlives connections, since the
+// broker queues echoes in the session. The zero value expects no echoes.
 type echoes struct {
 	mu      sync.Mutex
-	queue   []echo         // oldest first, also those that have arrived
-	queued  map[uint64]int // by hash: entries in queue
-	pending map[uint64]int // by hash: how many of them, the newest, have not arrived
+	queue   []echo         // oldest first, including those that have already arrived
+	queued  map[uint64]int // number of entries in queue, by hash
+	pending map[uint64]int // how many of those entries (the newest ones) have not arrived, by hash
 }
 
 type echo struct {
@@ -145,7 +154,7 @@ func (e *echoes) expect(p *packet.Publish, now time.Time) {
 	e.pending[hash]++
 }
 
-// take reports whether p is an expected echo, which is then no longer expected.
+// take reports whether p is an expected echo, and if so, stops expecting it.
 func (e *echoes) take(p *packet.Publish, now time.Time) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()

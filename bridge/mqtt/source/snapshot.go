@@ -14,48 +14,53 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Retained returns the site's retained message of a topic, or nil if there is none or it can't be read. isInBacklog
-// reports whether the uplink has yet to send that message. Without a message, it reports whether the uplink has a backlog, which
-// may have the deletion of the topic.
+// Retained returns the site's retained message for a topic, or nil if there is none or it cannot be read.
+// isInBacklog reports whether the uplink has yet to send that message. If there is no message, it reports
+// whether the uplink has any backlog, since that may contain a deletion of the topic.
 type Retained func(topic string) (m *record.Message, isInBacklog bool)
 
-// SetRetained lets the source skip the retained messages that the site has already. It is called before Run.
+// SetRetained lets the source skip retained messages that the site already has. It must be called before Run.
 func (s *Source) SetRetained(r Retained) { s.retained = r }
 
 const (
-	// snapshotGap is the time after SUBACK, or after the previous message of a snapshot, within which the next one is expected.
+	// snapshotGap is how soon after SUBACK, or after the previous snapshot message, the next snapshot message
+	// is expected.
 	snapshotGap = 2 * time.Second
-	// maxTrackedTopics bounds each set of topics in snapshots. Beyond it, a snapshot may be stored although the site has its value.
+	// maxTrackedTopics limits each set of topics in snapshots. Beyond it, a snapshot may be stored even
+	// though the site already has its value.
 	maxTrackedTopics = 1 << 16
 )
 
-// snapshots tracks the retained messages of one connection. After each SUBSCRIBE, a broker sends the retained message of every matching
-// topic: its snapshot. Such a message is old, and is stored only if it changes the site's retained value. But a live message has the
-// retain flag too, and must always be stored.
+// snapshots tracks the retained messages of one connection. After each SUBSCRIBE, a broker sends the retained
+// message of every matching topic, which we call that topic's snapshot. A snapshot is old, so it is stored
+// only if it changes the site's retained value. However, a live message can have the retain flag too, and
+// must always be stored.
 //
-// With subscription identifiers the two are told apart exactly. The source subscribes with an identifier that has idSnapshot, and in the
-// same write replaces the subscription by one without it, which asks for no retained messages. Otherwise only the time tells: see
-// snapshotGap. In both cases only the first message of a topic can be its snapshot, since the broker sends that before later ones.
+// Subscription identifiers distinguish the two reliably. The source subscribes with an identifier that has
+// idSnapshot set and, in the same write, replaces the subscription with one that lacks the bit and asks for
+// no retained messages. Without identifiers, only timing distinguishes them; see snapshotGap. In both cases
+// only a topic's first message can be its snapshot, since the broker sends the snapshot before any later
+// message.
 //
-// Topics and payloads are kept as 64-bit hashes.
+// Topics and payloads are tracked as 64-bit hashes.
 type snapshots struct {
 	mu        sync.Mutex
-	until     time.Time           // without identifiers, the end of the snapshot
+	until     time.Time           // without identifiers, the time after which no more snapshots are expected
 	seen      map[uint64]struct{} // topics whose snapshot has arrived
 	published map[uint64]struct{} // remote topics on which the uplink has published a retained message
-	received  map[uint64]struct{} // remote topics on which a retained message was appended; only if the uplink shares the connection
+	received  map[uint64]struct{} // remote topics for which a retained message was appended; only on a shared connection
 
-	stored map[uint64]uint64 // by local topic, the last retained payload that was appended, and may not be committed yet. Only feed uses it
+	stored map[uint64]uint64 // by local topic, the last retained payload appended, possibly uncommitted; used only by feed
 
-	waitUntil          time.Time   // the deadline of awaitDeletion. Only feed uses it
-	isWaitingForUplink atomic.Bool // awaitDeletion was called, so CatchUp must let the uplink begin
+	waitUntil          time.Time   // deadline for awaitDeletion; used only by feed
+	isWaitingForUplink atomic.Bool // awaitDeletion was called, so CatchUp must let the uplink start
 }
 
 var hashSeed = maphash.MakeSeed()
 
 func hashOf(b []byte) uint64 { return maphash.Bytes(hashSeed, b) }
 
-// track sets a key of a map, unless it is new and the map has maxTrackedTopics.
+// track sets a map entry, unless the key is new and the map already has maxTrackedTopics entries.
 func track[V any](m *map[uint64]V, key uint64, value V) {
 	if *m == nil {
 		*m = map[uint64]V{}
@@ -65,14 +70,14 @@ func track[V any](m *map[uint64]V, key uint64, value V) {
 	}
 }
 
-// expect notes that a snapshot is about to arrive.
+// expect records that a snapshot is about to arrive.
 func (s *snapshots) expect(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.until = now.Add(snapshotGap)
 }
 
-// classify sets m.mayBeSnapshot. It is called in order of arrival.
+// classify sets m.mayBeSnapshot. It must be called in order of arrival.
 func (s *snapshots) classify(m *inbound, hasIDs bool) {
 	if !m.Retain || len(m.Payload) == 0 { // a deletion is always live
 		return
@@ -116,8 +121,9 @@ func (s *snapshots) isReceived(remote []byte) bool {
 	return ok || len(s.received) == maxTrackedTopics
 }
 
-// compare compares a message that may be a snapshot with the site's retained value. isObsolete: the site has the same value, or a newer one that
-// the uplink sends to the same topic. isFirst: it has none. remote is the topic at the broker, and m.Topic the one on site.
+// compare compares a possible snapshot with the site's retained value. isObsolete means that the site has the
+// same value, or a newer one that the uplink sends to the same topic. isFirst means that the site has no
+// value. remote is the topic on the broker, and m.Topic is the local one.
 func (c *connection) compare(m *inbound, remote []byte) (isObsolete, isFirst bool) {
 	if last, ok := c.snapshots.stored[hashOf(m.Topic)]; ok {
 		return last == hashOf(m.Payload), false
@@ -135,12 +141,13 @@ func (c *connection) compare(m *inbound, remote []byte) (isObsolete, isFirst boo
 		c.awaitDeletion(string(m.Topic), remote)
 		isInBacklog = false
 	}
-	// In this order: a message that leaves the backlog in between has been published.
+	// The order of these checks matters: a message that leaves the backlog in between has been published.
 	return isTwoWay && isInBacklog || c.snapshots.isPublished(remote), current == nil
 }
 
-// awaitDeletion gives the uplink time to send a deletion of a topic from its backlog. The site does not remember deleted topics, so
-// the broker's old value would otherwise come back. All topics of a connection together wait for catchUpTimeout at most.
+// awaitDeletion gives the uplink time to send a topic's deletion from its backlog. The site does not remember
+// deleted topics, so the broker's old value would otherwise reappear. The total wait for all topics on a
+// connection is at most catchUpTimeout.
 func (c *connection) awaitDeletion(local string, remote []byte) {
 	if c.snapshots.waitUntil.IsZero() {
 		c.snapshots.waitUntil = time.Now().Add(catchUpTimeout)
@@ -155,5 +162,6 @@ func (c *connection) awaitDeletion(local string, remote []byte) {
 	}
 }
 
-// mayBeQueued reports whether a message that looks like a snapshot may as well be a live one from the session's queue.
+// mayBeQueued reports whether a message that looks like a snapshot could also be a live message from the
+// session's queue.
 func (c *connection) mayBeQueued() bool { return c.isResumed && !c.hasIDs && c.protocol != client.V311 }

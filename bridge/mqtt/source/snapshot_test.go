@@ -12,7 +12,8 @@ import (
 	"cistern/bridge/record"
 )
 
-// With MQTT 3.1.1, only the first retained message of a topic after SUBACK can be skipped, and only if the site has its value.
+// With MQTT 3.1.1, only a topic's first retained message after SUBACK can be skipped, and only if the site
+// already has its value.
 func TestSnapshotWithoutIdentifiers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{}

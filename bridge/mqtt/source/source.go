@@ -18,21 +18,21 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// Appender stores records, as ingest.Accumulator does. Append copies r, and
-// blocks only for back pressure. If it returns nil, it calls c.Complete(seq,
-// ...) exactly once. If it returns an error, the record is not stored.
+// Appender stores records, like ingest.Accumulator. Append copies r, and blocks only to apply backpressure.
+// If it returns nil, it later calls c.Complete(seq, ...) exactly once. If it returns an error, the record is
+// not stored.
 type Appender interface {
 	Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
 }
 
-// Router turns a message into a record, as mqtt.Router does: it fills rec, and returns the partition. rec may refer to p and
-// to memory of the Router, since the source does not use it after the next call. A source does not call Map
-// concurrently. An error means that the message can never become a record.
+// Router converts a message to a record, like mqtt.Router. Map fills in rec and returns the partition. rec
+// may alias p and the Router's own memory, since the source does not use it after the next call. A source
+// never calls Map concurrently. An error means that the message can never become a record.
 type Router interface {
 	Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID, error)
 }
 
-// Source reads the messages of one external broker.
+// Source reads messages from one external broker.
 type Source struct {
 	staleFilters []string // see NewShared
 
@@ -44,7 +44,7 @@ type Source struct {
 	timing   timing
 	dialNet  func(ctx context.Context, network, address string) (net.Conn, error)
 	state    state
-	uplink   *Uplink // nil: the site does not drain to an MQTT broker
+	uplink   *Uplink // nil if the site does not drain to an MQTT broker
 
 	retained Retained
 	unstored func(metadata.PartitionID, *batch.Record) // may be nil
@@ -52,34 +52,35 @@ type Source struct {
 	toLocal, toRemote topicmap.Mapper
 	subscriptions     []*subscription
 
-	running context.Context // ends when the source stops
+	running context.Context // canceled when the source stops
 
 	// Only a source from NewShared uses these.
 	echoes   echoes
-	attached sync.Mutex // held while a connection runs
+	attached sync.Mutex // held while a connection is running
 
-	hadSession bool              // whether the source was connected before; used by one connection at a time
-	rejected   *retry.LogLimiter // for messages that can't be stored
+	hadSession bool              // whether the source has been connected before; used by one connection at a time
+	rejected   *retry.LogLimiter // limits logging of messages that cannot be stored
 }
 
-// timing has the timeouts and intervals of a source. Tests change them.
+// timing holds a source's timeouts and intervals. Tests override them.
 type timing struct {
-	connect         time.Duration // timeout from the dial to CONNACK
+	connect         time.Duration // timeout from dial to CONNACK
 	subscribe       time.Duration // timeout from SUBSCRIBE to SUBACK
-	sharedSubscribe time.Duration // the same on a connection of the uplink, where SUBSCRIBE may wait behind records
-	resubscribe     time.Duration // interval between attempts to subscribe to refused filters
-	keepAlive       time.Duration // keep alive interval of MQTT
-	windowFull      time.Duration // timeout of the handler for space in the window
-	lastAcks        time.Duration // timeout for running commits when the source stops
+	sharedSubscribe time.Duration // the same on the uplink's connection, where SUBSCRIBE may be queued behind records
+	resubscribe     time.Duration // interval between attempts to subscribe to rejected filters
+	keepAlive       time.Duration // MQTT keep alive interval
+	windowFull      time.Duration // how long the handler waits for space in the window
+	lastAcks        time.Duration // how long to wait for in-flight commits when the source stops
 	disconnect      time.Duration // timeout after DISCONNECT
-	probe           time.Duration // timeout of hasNotice
-	retryMin        time.Duration // shortest pause before a refused append is retried
+	probe           time.Duration // timeout for hasNotice
+	retryMin        time.Duration // minimum backoff before a rejected append is retried
 	retryMax        time.Duration
-	backoffMin      time.Duration // shortest pause between connections
-	backoffMax      time.Duration // a connection that lasted this long resets the back-off
+	backoffMin      time.Duration // minimum backoff between connections
+	backoffMax      time.Duration // a connection that lasts this long resets the backoff
 }
 
-// pingTimeout is the timeout for PINGRESP, which can't be read while the window is full.
+// pingTimeout is the timeout for PINGRESP, allowing for the fact that it cannot be read while the window is
+// full.
 func (t *timing) pingTimeout() time.Duration { return 2 * t.windowFull }
 
 var defaultTiming = timing{
@@ -98,7 +99,8 @@ var defaultTiming = timing{
 	backoffMax:      time.Minute,
 }
 
-// New returns a source, to be started with Run. login has the files that config names.
+// New returns a source, which must be started with Run. creds holds the credentials from the files named in
+// config. New fails only if config.URL cannot be parsed.
 func New(config Config, login *certs.Login, router Router, appender Appender, log *slog.Logger) (*Source, error) {
 	s := newSource(config, router, appender, log)
 	s.login = login
@@ -122,8 +124,8 @@ func newSource(config Config, router Router, appender Appender, log *slog.Logger
 	return s
 }
 
-// Run reads messages until ctx ends, and then returns nil. After an error of the connection it connects
-// again. Status has the error.
+// Run reads messages until ctx is canceled, and then returns nil. It reconnects after a connection error,
+// which it reports through Status.
 func (s *Source) Run(ctx context.Context) error {
 	s.running = ctx
 	pause := retry.Backoff{Min: s.timing.backoffMin, Max: s.timing.backoffMax}
@@ -138,14 +140,14 @@ func (s *Source) Run(ctx context.Context) error {
 		}
 		wait := pause.Next()
 		s.state.setError(err)
-		s.log.Warn("connection to external broker lost, trying again", "error", err, "in", wait.Round(time.Millisecond))
+		s.log.Warn("connection to external broker lost, retrying", "error", err, "in", wait.Round(time.Millisecond))
 		if retry.Sleep(ctx, wait) != nil {
 			return nil
 		}
 	}
 }
 
-// runConnection connects to the broker, and returns when the connection has ended.
+// runConnection connects to the broker and returns when the connection closes.
 func (s *Source) runConnection(ctx context.Context) error {
 	defer s.state.setDisconnected()
 	c := newConnection(ctx, s)

@@ -107,7 +107,7 @@ func TestFullWindowEndsConnection(t *testing.T) {
 		began := time.Now()
 		p.awaitClose()
 		if took := time.Since(began); took < 9*time.Second || took > 12*time.Second {
-			t.Errorf("the connection ended after %s, want about 10 s", took)
+			t.Errorf("the connection closed after %s, want about 10 s", took)
 		}
 		expectError(t, s, "window")
 		a.set(func(a *fakeAppender) { a.manual = false })
@@ -123,7 +123,7 @@ func TestFullWindowEndsConnection(t *testing.T) {
 func TestMissingPingrespEndsConnection(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		sent int // uncommitted messages; the window takes 10
+		sent int // uncommitted messages; the window holds 10
 	}{{"idle", 0}, {"with the window full", 10}} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -134,7 +134,7 @@ func TestMissingPingrespEndsConnection(t *testing.T) {
 				began := time.Now()
 				p.awaitClose()
 				if took := time.Since(began); took < defaultTiming.keepAlive || took > 2*defaultTiming.keepAlive {
-					t.Errorf("the connection ended after %s, want one to two keep alive intervals", took)
+					t.Errorf("the connection closed after %s, want one to two keep alive intervals", took)
 				}
 				expectError(t, s, client.ErrSilent.Error())
 			})
@@ -142,7 +142,7 @@ func TestMissingPingrespEndsConnection(t *testing.T) {
 	}
 }
 
-// While the window is full, the source can't read PINGRESP. This does not end the connection.
+// While the window is full, the source cannot read PINGRESP. This does not close the connection.
 func TestFullWindowDelaysPingresp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{manual: true}
@@ -150,7 +150,7 @@ func TestFullWindowDelaysPingresp(t *testing.T) {
 		p := b.serve(true)
 		time.Sleep(defaultTiming.keepAlive - 2*time.Second)
 		go p.publish(1, 12)
-		time.Sleep(9 * time.Second) // the source sends PINGREQ meanwhile
+		time.Sleep(9 * time.Second) // the source sends PINGREQ in the meantime
 		a.commit(nil)
 		synctest.Wait()
 		a.commit(nil)
@@ -168,14 +168,14 @@ func TestConnectionLostWhileWindowIsFull(t *testing.T) {
 		synctest.Wait()
 		p.conn.Close()
 		began := time.Now()
-		a.commit(nil) // the first acknowledgement fails
+		a.commit(nil) // the first acknowledgment fails
 		b.serve(true)
 		synctest.Wait()
 		if st := s.Status(); !strings.Contains(st.LastError, "write: ") {
 			t.Errorf("status: got %+v, want a write error", st)
 		}
 		if took := time.Since(began); took > time.Second {
-			t.Errorf("the source connected again after %s, want at most 1 s", took)
+			t.Errorf("the source reconnected after %s, want at most 1 s", took)
 		}
 	})
 }
@@ -187,12 +187,12 @@ func TestRefusedAppendIsRetried(t *testing.T) {
 				a := &fakeAppender{refuse: fmt.Errorf("append to mqtt/0: %w", refused)}
 				s, b, _ := start(t, testConfig, a)
 				p := b.serve(true)
-				p.publish(1, 8) // less than the window, so the connection does not end
+				p.publish(1, 8) // fewer than the window holds, so the connection stays open
 				time.Sleep(3 * time.Hour)
 				p.expectAcks()
 				st := s.Status()
 				if st.ConnectedSince.IsZero() || time.Since(st.ConnectedSince) < 2*time.Hour || !strings.Contains(st.Waiting, refused.Error()) {
-					t.Errorf("status while refused: got %+v, want a connection and the reason", st)
+					t.Errorf("status while rejected: got %+v, want a connection and the reason", st)
 				}
 				if a.calls < 3600 || a.calls > 20_000 {
 					t.Errorf("got %d attempts in three hours, want 3600 to 20000", a.calls)
@@ -202,7 +202,7 @@ func TestRefusedAppendIsRetried(t *testing.T) {
 				p.expectAcks(ids(1, 8)...)
 				a.expectStored(t, numbers(1, 8))
 				if st := s.Status(); st.Waiting != "" || st.Committed != 8 {
-					t.Errorf("status afterwards: got %+v, want 8 committed", st)
+					t.Errorf("status afterward: got %+v, want 8 committed", st)
 				}
 			})
 		})
@@ -216,7 +216,7 @@ func TestFailedCommitEndsConnection(t *testing.T) {
 		p := b.serve(true)
 		p.publish(1, 3)
 		synctest.Wait()
-		a.commit(errors.New("flash: input/output error"))
+		a.commit(errors.New("disk: input/output error"))
 		p.expectAcks()
 		p.awaitClose()
 		expectError(t, s, "input/output error")
@@ -288,8 +288,8 @@ func TestPubrecAfterCommit(t *testing.T) {
 	})
 }
 
-// A large message takes minutes on a slow link, and each PINGRESP waits behind it. The connection stays. When the broker stops
-// in the middle of a message, the connection ends.
+// A large message takes minutes on a slow link, and every PINGRESP is stuck behind it, but the connection
+// stays open. If the broker stalls in the middle of a message, the connection is closed.
 func TestSlowLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{}

@@ -16,46 +16,52 @@ import (
 )
 
 const (
-	// maxFiltersPerPacket is the limit of AWS IoT Core, which closes the connection after a larger SUBSCRIBE.
+	// maxFiltersPerPacket is the limit imposed by AWS IoT Core, which closes the connection after a larger
+	// SUBSCRIBE.
 	maxFiltersPerPacket = 8
 	// sendNoRetained is the subscription option Retain Handling = 2 (MQTT 5, section 3.8.3.1).
 	sendNoRetained packet.Options = 2 << 4
 )
 
-// Subscription identifiers (MQTT 5, section 3.8.2.1.2) tell why the broker has sent a message.
+// Subscription identifiers (MQTT 5, section 3.8.2.1.2) show why the broker sent a message.
 const (
-	// idSnapshot is set in an identifier until the broker has queued its retained messages: see snapshots.
+	// idSnapshot is a bit that is set in an identifier until the broker has queued its retained messages; see
+	// snapshots.
 	idSnapshot = 1
-	// idPlain is the identifier of all subscriptions that have no subscription.overlapID.
+	// idPlain is the identifier of all subscriptions that do not use their subscription.overlapID.
 	idPlain = 2
 )
 
-// subscription is a topic filter at the broker.
+// subscription is a topic filter on the broker.
 type subscription struct {
 	filter string
 	qos    byte
 
-	// overlaps has the earlier filters that match some of the same topics. An MQTT 5 broker may send such a message once for each
-	// subscription. The copies for this one then have overlapID, which it gets only if the broker has granted the earlier ones.
+	// overlaps lists the earlier filters that match some of the same topics. An MQTT 5 broker may send such a
+	// message once per subscription. The copies for this subscription then carry overlapID, which is used
+	// only if the broker has granted the earlier filters.
 	overlaps  []string
 	overlapID uint32
-	// cover is a subscription that matches all topics of this one, with at least its QoS, or nil. Without identifiers, the source avoids
-	// copies by subscribing to this one only if the broker rejects the cover.
+	// cover is a subscription that matches every topic of this one with at least the same QoS, or nil.
+	// Without identifiers, the source avoids duplicates by subscribing to this one only if the broker rejects
+	// the cover.
 	cover *subscription
 }
 
 // request is a SUBSCRIBE.
 type request struct {
 	subscriptions []*subscription
-	options       packet.Options // beside the QoS
+	options       packet.Options // in addition to the QoS
 	id            uint32         // 0 for none
 }
 
-// subscriptionsOf returns the subscriptions for the inbound rules. The highest QoS is first, since the broker may drop the copy for a lower one.
+// subscriptionsOf returns the subscriptions for the inbound rules. They are sorted by descending QoS, since
+// the broker may drop the copy for a lower QoS.
 func subscriptionsOf(rules topicmap.Rules) (all []*subscription) {
 	rules = rules.Inbound()
 	slices.SortStableFunc(rules, func(a, b topicmap.Rule) int { return cmp.Compare(b.QoS, a.QoS) })
-	// The session may have messages for subscriptions of an earlier config. With the checksum, their identifiers are not mistaken for these.
+	// The session may hold messages for subscriptions from an earlier config. The checksum keeps their
+	// identifiers from being mistaken for the current ones.
 	sum := crc32.ChecksumIEEE(fmt.Append(nil, rules))
 	for _, r := range rules {
 		s := &subscription{filter: r.RemoteFilter(), qos: byte(r.QoS), overlapID: 1<<27 | sum>>14<<9 | uint32(len(all))<<1}
@@ -79,7 +85,8 @@ func subscriptionsOf(rules topicmap.Rules) (all []*subscription) {
 	return all
 }
 
-// isExtraCopy reports whether the broker has sent p only for subscriptions that overlap an earlier one, for which it also sends p.
+// isExtraCopy reports whether p is a duplicate: the broker sent it only for subscriptions that overlap an
+// earlier one, for which it also sends p.
 func (s *Source) isExtraCopy(p *packet.Publish) bool {
 	ids := p.Properties.Subscriptions()
 	for _, id := range ids {
@@ -91,8 +98,8 @@ func (s *Source) isExtraCopy(p *packet.Publish) bool {
 	return len(ids) > 0
 }
 
-// subscribeAll subscribes to all topics, and returns when the connection ends. It retries rejected filters,
-// since an operator may change the broker's access list.
+// subscribeAll subscribes to all topics, and returns when the connection closes. It retries rejected filters,
+// since an operator may change the broker's ACL.
 func (c *connection) subscribeAll() error {
 	results := map[string]Subscription{}
 	isGranted := func(s *subscription) bool { return results[s.filter].Granted }
@@ -137,7 +144,8 @@ func (c *connection) subscribeEach(todo []*subscription, results map[string]Subs
 	return nil
 }
 
-// batchSize returns how many of the subscriptions go into the next SUBSCRIBE, which has one identifier for all.
+// batchSize returns how many of the subscriptions go into the next SUBSCRIBE, in which they all share one
+// identifier.
 func (c *connection) batchSize(next []*subscription) int {
 	next = next[:min(len(next), maxFiltersPerPacket)]
 	if i := slices.IndexFunc(next, func(s *subscription) bool { return len(s.overlaps) > 0 }); i >= 0 && c.hasIDs {
@@ -146,7 +154,7 @@ func (c *connection) batchSize(next []*subscription) int {
 	return len(next)
 }
 
-// subscribeBatch is subscribeEach for one packet.
+// subscribeBatch does the work of subscribeEach for one packet.
 func (c *connection) subscribeBatch(batch []*subscription, results map[string]Subscription) error {
 	requests := []request{{subscriptions: batch}}
 	if c.protocol == client.V5 {
@@ -173,12 +181,12 @@ func (c *connection) subscribeBatch(batch []*subscription, results map[string]Su
 		result := Subscription{Filter: s.filter, Granted: true, QoS: codes[i]}
 		switch {
 		case codes[i] > 2:
-			result = Subscription{Filter: s.filter, Error: fmt.Sprintf("the broker refused the subscription (%s): check its access list", packet.Reason(codes[i]))}
+			result = Subscription{Filter: s.filter, Error: fmt.Sprintf("the broker rejected the subscription (%s): check its ACL", packet.Reason(codes[i]))}
 		case result.QoS == 0 && s.qos > 0:
 			result.Error = fmt.Sprintf("the broker granted QoS 0 instead of %d: it may lose messages", s.qos)
 		}
 		if result.Error != "" {
-			c.log.Error("subscription refused or limited", "filter", s.filter, "error", result.Error)
+			c.log.Error("subscription rejected or limited", "filter", s.filter, "error", result.Error)
 			c.state.setError(fmt.Errorf("mqtt source %s: topic %q: %s", c.config.URL, s.filter, result.Error))
 		}
 		results[s.filter] = result
@@ -186,7 +194,7 @@ func (c *connection) subscribeBatch(batch []*subscription, results map[string]Su
 	return nil
 }
 
-// awaitSuback sends the requests, and returns the reason codes of the last one.
+// awaitSuback sends the requests and returns the reason codes of the last one.
 func (c *connection) awaitSuback(requests []request) ([]byte, error) {
 	result, err := c.subscribe(requests...)
 	if err != nil {
@@ -205,13 +213,13 @@ func (c *connection) awaitSuback(requests []request) ([]byte, error) {
 			return nil, context.Cause(c.ctx)
 		case <-time.After(timeout):
 		}
-		if c.state.received.Load() == received { // otherwise SUBACK may be behind the messages
-			return nil, errors.New("subscribe: the broker did not answer")
+		if c.state.received.Load() == received { // otherwise SUBACK may be queued behind the messages
+			return nil, errors.New("subscribe: the broker did not respond")
 		}
 	}
 }
 
-// setSubscriptions puts the broker's responses into the status.
+// setSubscriptions records the broker's responses in the status.
 func (c *connection) setSubscriptions(results map[string]Subscription) {
 	var all []Subscription
 	for _, s := range c.subscriptions {

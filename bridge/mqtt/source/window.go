@@ -9,13 +9,13 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// errWindowFull ends a connection if its window is full for too long.
+// errWindowFull closes a connection whose window has been full for too long.
 var errWindowFull = errors.New("the window stayed full: either commits have stopped, or the broker keeps more messages in flight than the window holds")
 
-// window holds the unacknowledged messages of a connection, in a ring buffer. Messages are numbered from 0;
-// the number is the seq for Appender and Complete. Three goroutines each advance one counter:
+// window holds a connection's unacknowledged messages in a ring buffer. Messages are numbered from 0, and the
+// number is the seq passed to Appender and Complete. Each of three goroutines advances one counter:
 //
-//	acked (acknowledge) ≤ taken (feed) ≤ received (handle) ≤ acked + len(entries)
+//	acked (acknowledge) ≤ fed (feed) ≤ received (handle) ≤ acked + len(entries)
 type window struct {
 	mu          sync.Mutex
 	entries     []entry // message n is in entries[n % len(entries)]
@@ -25,20 +25,20 @@ type window struct {
 	bytes       int64
 	isFinishing bool // set by finish
 
-	// Signals, each with a buffer of one.
+	// Signal channels, each with a buffer of one.
 	space   chan struct{} // an entry is free
 	arrived chan struct{} // next can return a message
 	ackable chan struct{} // ready can return messages
 
-	onFailed   func(error) // the commit of a QoS 1 or 2 message has failed; must not block
-	onLostQoS0 func(error) // the commit of a QoS 0 message has failed
+	onFailed   func(error) // called when the commit of a QoS 1 or 2 message fails; must not block
+	onLostQoS0 func(error) // called when the commit of a QoS 0 message fails
 	onStored   func()
 }
 
 type entry struct {
 	message *inbound
 	bytes   int64
-	canAck  bool // the message is stored, or is not to be stored
+	canAck  bool // the message has been stored, or does not need to be
 }
 
 func newWindow(size int) *window {
@@ -55,7 +55,7 @@ func newWindow(size int) *window {
 
 func (w *window) at(seq uint64) *entry { return &w.entries[seq%uint64(len(w.entries))] }
 
-// put appends a message. If the window is full, put waits for at most timeout. A message with canAck is only
+// put appends a message, waiting up to timeout if the window is full. If canAck is set, the message is only
 // acknowledged, not stored.
 func (w *window) put(ctx context.Context, m *inbound, canAck bool, timeout time.Duration) error {
 	size := int64(m.size)
@@ -87,7 +87,7 @@ func (w *window) tryPut(e entry) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	used := w.received - w.acked
-	// An empty window takes a message of any size. maxPacketSize limits it.
+	// An empty window accepts a message of any size, which maxPacketSize bounds.
 	if used == uint64(len(w.entries)) || used > 0 && w.bytes+e.bytes > WindowBytesMax {
 		return false
 	}
@@ -97,7 +97,7 @@ func (w *window) tryPut(e entry) bool {
 	return true
 }
 
-// next waits for the next message to store, and returns it with its number.
+// next waits for the next message to store and returns it with its number.
 func (w *window) next(ctx context.Context) (uint64, *inbound, error) {
 	for {
 		if err := ctx.Err(); err != nil {
@@ -124,7 +124,7 @@ func (w *window) take() (uint64, *inbound, bool) {
 	return 0, nil, false
 }
 
-// allowAck allows the acknowledgement of a message. Call Flush after it.
+// allowAck marks a message as ready to be acknowledged. Call Flush afterward.
 func (w *window) allowAck(seq uint64) {
 	w.mu.Lock()
 	w.at(seq).canAck = true
@@ -136,7 +136,7 @@ func (w *window) Complete(seq uint64, _ int64, err error) (flush bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if seq < w.acked || seq >= w.received {
-		return false // not a message of this window
+		return false // the message is not in this window
 	}
 	e := w.at(seq)
 	switch {
@@ -155,9 +155,8 @@ func (w *window) Complete(seq uint64, _ int64, err error) (flush bool) {
 // Flush implements ingest.Completion.
 func (w *window) Flush() { retry.Wake(w.ackable) }
 
-// ready waits for messages that can be acknowledged, and returns them in
-// order of arrival. It reuses the memory of buf. Call release after their
-// acknowledgement. ready returns no messages when the window is finished.
+// ready waits for messages that can be acknowledged and returns them in order of arrival, reusing buf. Call
+// release after acknowledging them. ready returns no messages once the window is finished.
 func (w *window) ready(ctx context.Context, buf []*inbound) ([]*inbound, error) {
 	for {
 		if err := ctx.Err(); err != nil {
@@ -193,8 +192,8 @@ func (w *window) release(n int) {
 	retry.Wake(w.space)
 }
 
-// finish lets the acknowledging goroutine end: when all taken
-// messages are acknowledged, ready returns no messages.
+// finish lets the acknowledging goroutine exit: once every message returned by next has been acknowledged,
+// ready returns no messages.
 func (w *window) finish() {
 	w.mu.Lock()
 	w.isFinishing = true

@@ -1,5 +1,6 @@
-// Package topicmap selects and renames the topics that cross between the gateway and a remote MQTT broker. A [Rule] is the
-// equivalent of a topic line of a Mosquitto bridge (mosquitto.conf(5), "Configuring Bridges"):
+// Package topicmap selects and renames the topics that are bridged between the gateway and a remote MQTT
+// broker. A [Rule] is the equivalent of a topic line in a Mosquitto bridge (mosquitto.conf(5), "Configuring
+// Bridges"):
 //
 //	topic FILTER DIRECTION QOS LOCAL_PREFIX REMOTE_PREFIX
 package topicmap
@@ -15,26 +16,28 @@ import (
 const (
 	In   = "in"   // from the remote broker to the site
 	Out  = "out"  // from the site to the remote broker
-	Both = "both" // in both directions, but no message returns to where it came from
+	Both = "both" // in both directions, but a message is never sent back to where it came from
 )
 
-// Rule bridges the topics that match LocalPrefix+Filter on site, and RemotePrefix+Filter at the remote broker. A topic that crosses
-// has one prefix replaced by the other. If Filter is empty, the rule maps the one topic LocalPrefix to RemotePrefix.
+// Rule bridges the topics that match LocalPrefix+Filter on the site and RemotePrefix+Filter on the remote
+// broker. Bridging a topic replaces one prefix with the other. If Filter is empty, the rule maps the single
+// topic LocalPrefix to RemotePrefix.
 type Rule struct {
 	Filter       string `toml:"filter"`
 	Direction    string `toml:"direction"`
-	QoS          int    `toml:"qos"` // 0 to 2: the highest QoS with which messages cross
+	QoS          int    `toml:"qos"` // 0 to 2; the highest QoS at which messages are bridged
 	LocalPrefix  string `toml:"local_prefix"`
 	RemotePrefix string `toml:"remote_prefix"`
 }
 
-// LocalFilter returns the topic filter on site.
+// LocalFilter returns the topic filter on the site.
 func (r Rule) LocalFilter() string { return r.LocalPrefix + r.Filter }
 
-// RemoteFilter returns the topic filter at the remote broker.
+// RemoteFilter returns the topic filter on the remote broker.
 func (r Rule) RemoteFilter() string { return r.RemotePrefix + r.Filter }
 
-// Rules is a list of rules with valid filters. For each message, the first matching rule of its direction applies.
+// Rules is a list of rules with valid filters. For each message, the first matching rule for its direction
+// applies.
 type Rules []Rule
 
 // Inbound returns the rules with the direction In or Both.
@@ -43,7 +46,7 @@ func (rs Rules) Inbound() Rules { return rs.without(Out) }
 // Outbound returns the rules with the direction Out or Both.
 func (rs Rules) Outbound() Rules { return rs.without(In) }
 
-// HasTwoWay reports whether some topic of the broker is both sent and read.
+// HasTwoWay reports whether any topic on the remote broker is bridged in both directions.
 func (rs Rules) HasTwoWay() bool {
 	outbound := rs.Outbound()
 	for _, in := range rs.Inbound() {
@@ -60,7 +63,7 @@ func (rs Rules) without(direction string) Rules {
 	return slices.DeleteFunc(slices.Clone(rs), func(r Rule) bool { return r.Direction == direction })
 }
 
-// Mapper renames the topics of one direction. It is safe for concurrent use. The zero value matches no topic.
+// Mapper renames topics in one direction. It is safe for concurrent use. The zero value matches no topic.
 type Mapper struct{ entries []entry }
 
 type entry struct {
@@ -84,12 +87,14 @@ func (rs Rules) ToRemote() (m Mapper) {
 	return m
 }
 
-// Map returns the name of a topic on the other side, and the rule that gave it. If no rule matches, it returns topic and nil.
-// The result is empty if the topic consists of a prefix that is replaced by nothing.
+// Map returns a topic's name on the other side, and the rule that matched. If no rule matches, it returns
+// topic and nil. The name is empty if the topic consists only of a prefix and that prefix is replaced by the
+// empty string.
 func (m Mapper) Map(topic string) (string, *Rule) {
 	for i := range m.entries {
 		if e := &m.entries[i]; packet.Match(e.filter, topic) {
-			// The filter "a/#" also matches the topic "a", which lacks the prefix "a/". Mosquitto then only adds the other one.
+			// The filter "a/#" also matches the topic "a", which lacks the prefix "a/". In that case
+			// Mosquitto just adds the other prefix.
 			return e.to + strings.TrimPrefix(topic, e.from), &e.rule
 		}
 	}

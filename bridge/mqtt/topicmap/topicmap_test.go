@@ -28,12 +28,12 @@ func TestMap(t *testing.T) {
 	} {
 		got, rule := c.mapper.Map(c.topic)
 		if rule == nil && (c.want != "" || got != c.topic) || rule != nil && got != c.want {
-			t.Errorf("%s: got %q by the rule %+v, want %q", c.topic, got, rule, c.want)
+			t.Errorf("%s: got %q from rule %+v, want %q", c.topic, got, rule, c.want)
 		}
 	}
 }
 
-// combinations returns all names of up to depth levels.
+// combinations returns all names with up to depth levels.
 func combinations(depth int, levels ...string) (all []string) {
 	if depth == 0 {
 		return nil
@@ -47,7 +47,8 @@ func combinations(depth int, levels ...string) (all []string) {
 	return all
 }
 
-// Covers never claims too much, and misses only that "+/#" is the same as "#".
+// Covers has no false positives. Its only false negative is that it does not know that "+/#" is the same as
+// "#".
 func TestCoversAgreesWithMatch(t *testing.T) {
 	filters, topics := combinations(3, "a", "$s", "+", "#"), combinations(4, "a", "b", "$s")
 	for _, wide := range filters {

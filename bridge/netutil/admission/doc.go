@@ -1,3 +1,4 @@
-// Package admission has what the servers for clients on the network share: which addresses only this machine can reach,
-// which host names browsers may use, and who may have how many connections.
+// Package admission contains the admission checks that the client-facing servers share: which addresses are
+// only reachable from this host, which host names browsers may use, and how many connections each client may
+// have.
 package admission

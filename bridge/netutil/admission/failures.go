@@ -10,24 +10,25 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// Failures counts the connections from each address that ended before the login. If there are too many, further connections
-// from the address are refused for a while.
+// Failures counts, per address, the connections that closed before authenticating. If there are too many,
+// further connections from that address are rejected for a while.
 type Failures struct {
 	perSecond rate.Limit
 	burst     int
 
 	mu   sync.Mutex
-	from map[netip.Addr]*rate.Limiter // by share.Network; a token for each failure that is allowed
+	from map[netip.Addr]*rate.Limiter // keyed by quota.Network; one token per allowed failure
 }
 
-const failuresMax = 4096 // entries in from
+const failuresMax = 4096 // maximum number of tracked addresses
 
-// NewFailures returns a Failures that allows perSecond failures per second from an address, and burst at once.
+// NewFailures returns a Failures that allows perSecond failures per second from each address, in bursts of up
+// to burst.
 func NewFailures(perSecond, burst int) *Failures {
 	return &Failures{perSecond: rate.Limit(perSecond), burst: burst, from: map[netip.Addr]*rate.Limiter{}}
 }
 
-// Allows reports whether connections from an address are accepted now.
+// Allows reports whether connections from an address are currently accepted.
 func (f *Failures) Allows(a netip.Addr, now time.Time) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -48,10 +49,10 @@ func (f *Failures) Add(a netip.Addr, now time.Time) {
 		b = rate.NewLimiter(f.perSecond, f.burst)
 		f.from[a] = b
 	}
-	b.AllowN(now, 1) // without a token the address is rejected already, and gets no debt
+	b.AllowN(now, 1) // if there is no token, the address is already being rejected and does not go into debt
 }
 
-// forget removes the full buckets. If that does not make room, it removes all.
+// forget removes the buckets that are full. If that does not free any space, it removes all of them.
 func (f *Failures) forget(now time.Time) {
 	for a, b := range f.from {
 		if b.TokensAt(now) >= float64(f.burst) {

@@ -12,18 +12,18 @@ func TestFailureRate(t *testing.T) {
 	a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
 	for i := range 3 {
 		if !f.Allows(a, now) {
-			t.Fatalf("refused after %d failures", i)
+			t.Fatalf("rejected after %d failures", i)
 		}
 		f.Add(a, now)
 	}
 	if f.Allows(a, now) {
-		t.Error("allowed after three failures at once")
+		t.Error("allowed after a burst of three failures")
 	}
 	if !f.Allows(b, now) {
-		t.Error("another address is refused, too")
+		t.Error("another address is rejected too")
 	}
 	if !f.Allows(a, now.Add(100*time.Millisecond)) {
-		t.Error("refused after 100 ms, want room for one more")
+		t.Error("rejected after 100 ms, want one more to be allowed")
 	}
 }
 

@@ -32,7 +32,7 @@ func TestHosts(t *testing.T) {
 		}
 	}
 	if !strings.Contains(log.String(), "--hosts") {
-		t.Errorf("got the log %q, want a refusal with its cure", &log)
+		t.Errorf("got the log %q, want a rejection with its fix", &log)
 	}
 	if (Hosts{Address: "127.0.0.1:8080"}).Allows(short + ".local") {
 		t.Error("a loopback listener allows a name that anybody on the network can claim")

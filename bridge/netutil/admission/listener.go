@@ -6,15 +6,16 @@ import (
 	"time"
 )
 
-// Listener adds the connections that it accepts to a Table, for servers that don't accept them themselves, such as
-// net/http. Unlike a limit that stops accepting, it never lets one address keep others out.
+// Listener adds every connection that it accepts to a Table. It is for servers whose accept loop is not their
+// own, such as net/http. Unlike a limit that simply stops accepting, it never lets one address lock out the
+// others.
 type Listener struct {
 	net.Listener
 	Table    *Table
-	Failures *Failures // connections from its blocked addresses are closed at once; may be nil
+	Failures *Failures // connections from addresses that it blocks are closed immediately; may be nil
 }
 
-// Accept implements net.Listener. Each connection is a *NetConn.
+// Accept implements net.Listener. Every connection is a *NetConn. Errors come from the underlying listener.
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
 		raw, err := l.Listener.Accept()
@@ -30,7 +31,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 	}
 }
 
-// NetConn is a connection of a Listener.
+// NetConn is a connection accepted by a Listener.
 type NetConn struct {
 	net.Conn
 	From netip.Addr

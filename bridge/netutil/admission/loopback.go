@@ -5,8 +5,8 @@ import (
 	"net/netip"
 )
 
-// IsLoopback reports whether only this machine can reach a listener at address, which is host:port. Except for localhost,
-// names count as reachable, since their addresses may change.
+// IsLoopback reports whether a listener at address (host:port) is only reachable from this host. Names other
+// than localhost are assumed to be reachable from elsewhere, because their addresses may change.
 func IsLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {

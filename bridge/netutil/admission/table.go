@@ -9,13 +9,14 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// Table has the connections of a server. At a limit, a connection of the holder with the most ends: see package share.
-// Before the login, the holder of a connection is its address. After it, it is the user if there is one.
+// Table tracks the connections of a server. When a limit is reached, it evicts a connection of the principal
+// that has the most; see package quota. Before authentication, a connection's principal is its address.
+// Afterwards it is the user, if there is one.
 type Table struct {
 	mu      sync.Mutex
-	pending pool  // connections before the login
-	clients pool  // connections after the login
-	number  int64 // increases with each event that changes a rank
+	pending pool  // unauthenticated connections
+	clients pool  // authenticated connections
+	number  int64 // incremented on every event that changes a rank
 }
 
 type pool struct {
@@ -23,28 +24,29 @@ type pool struct {
 	conns map[*Conn]struct{}
 }
 
-// NewTable returns a Table for pendingMax connections before the login, and clientsMax after it. name describes the
-// connections, and setting names the second limit, such as "connections_max = 100 in [mqtt]". report may be nil.
+// NewTable returns a Table that allows pendingMax unauthenticated connections and clientsMax authenticated
+// ones. name describes the connections, and setting names the second limit, such as "max_connections = 100 in
+// [mqtt]". report may be nil.
 func NewTable(pendingMax, clientsMax int, name, setting string, report func(quota.Shortage)) *Table {
 	return &Table{
-		pending: pool{quota.Limit{Thing: fmt.Sprintf("%s that do not log in (at most %d)", name, pendingMax),
+		pending: pool{quota.Limit{Thing: fmt.Sprintf("%s that do not authenticate (at most %d)", name, pendingMax),
 			Max: int64(pendingMax), Spare: int64(pendingMax), Report: report}, map[*Conn]struct{}{}},
 		clients: pool{quota.Limit{Thing: fmt.Sprintf("%s (%s)", name, setting), Max: int64(clientsMax), Report: report}, map[*Conn]struct{}{}},
 	}
 }
 
-// Conn is a connection in a Table. The table's mutex guards it.
+// Conn is a connection in a Table. It is guarded by the table's mutex.
 type Conn struct {
 	table *Table
-	pool  *pool // nil after the end
+	pool  *pool // nil once the connection is closed
 	from  netip.Addr
 	user  string
 	rank  int64
 	end   func()
 }
 
-// Add adds a connection before its login. end ends it, and must not block. If there are too many such connections, the
-// oldest ones of the address with the most end.
+// Add adds an unauthenticated connection. The callback closes the connection and must not block. If there are
+// too many unauthenticated connections, the oldest ones from the address with the most are evicted.
 func (t *Table) Add(from netip.Addr, end func()) *Conn {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -57,8 +59,8 @@ func (t *Table) Add(from netip.Addr, end func()) *Conn {
 	return c
 }
 
-// EndPending ends the oldest connections before the login of the address with the most, although the limit is not reached.
-// A server calls it when it has no file descriptors left.
+// EndPending evicts the oldest unauthenticated connections from the address with the most, even though the
+// limit has not been reached. A server calls it when it runs out of file descriptors.
 func (t *Table) EndPending() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -67,16 +69,17 @@ func (t *Table) EndPending() {
 	lower.Trim(t.pending.claims())
 }
 
-// BeginLogin is called when the client has sent its credentials. After a power cut all devices connect at once, and the
-// login may take long. So silent connections end before this one.
+// BeginLogin must be called when the client has sent its credentials. After a power cut all devices connect
+// at once and authentication can be slow, so connections that have sent nothing are evicted before this one.
 func (c *Conn) BeginLogin() {
 	c.table.mu.Lock()
 	defer c.table.mu.Unlock()
 	c.rank -= 1 << 62
 }
 
-// LogIn counts c for its user, or for its address if user is "". It returns false if c has ended, or has to end since
-// its holder has the most connections. isReplacement means that another connection is about to end for c.
+// LogIn marks c as authenticated and counts it against its user, or against its address if user is "". It
+// returns false if c is already closed, or must be closed because its principal has the most connections.
+// isReplacement is true if another connection is about to be closed in favor of c.
 func (c *Conn) LogIn(user string, isReplacement bool) bool {
 	t := c.table
 	t.mu.Lock()
@@ -95,14 +98,14 @@ func (c *Conn) LogIn(user string, isReplacement bool) bool {
 	return true
 }
 
-// Remove removes a connection that has ended.
+// Remove removes a closed connection from the table.
 func (c *Conn) Remove() {
 	c.table.mu.Lock()
 	defer c.table.mu.Unlock()
 	c.moveTo(nil)
 }
 
-// Clients returns the number of connections after the login.
+// Clients returns the number of authenticated connections.
 func (t *Table) Clients() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -119,7 +122,8 @@ func (c *Conn) moveTo(p *pool) {
 	}
 }
 
-// claim returns the claim of c. Of a user's connections, those of the address with the most give way first.
+// claim returns the quota claim for c. Among a user's connections, those from the address with the most are
+// evicted first.
 func (c *Conn) claim() quota.Claim {
 	claim := quota.Claim{Holder: quota.HolderOf(c.user, c.from), Size: 1, Rank: c.rank, End: func() {
 		c.moveTo(nil)

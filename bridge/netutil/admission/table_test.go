@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// An address with many silent connections loses its own, and no others.
+// An address with many silent connections loses its own connections, and nobody else's.
 func TestSilentConnections(t *testing.T) {
 	table := NewTable(100, 10, "", "", nil)
 	var ended []string
@@ -18,11 +18,11 @@ func TestSilentConnections(t *testing.T) {
 		add("flood", "10.0.0.9")
 	}
 	if slices.Contains(ended, "device") || len(ended) < 903 {
-		t.Errorf("ended %d connections of the flood, and a device: %v", len(ended), slices.Contains(ended, "device"))
+		t.Errorf("evicted %d connections of the flood, and a device: %v", len(ended), slices.Contains(ended, "device"))
 	}
 	for _, c := range waiting {
 		if !c.LogIn("adam", false) {
-			t.Error("a login was refused")
+			t.Error("an authenticated connection was rejected")
 		}
 	}
 	if n := table.Clients(); n != len(waiting) {
@@ -30,7 +30,7 @@ func TestSilentConnections(t *testing.T) {
 	}
 }
 
-// With too many clients, the user with the most connections loses the newest one.
+// When there are too many clients, the user with the most connections loses its newest one.
 func TestManyClients(t *testing.T) {
 	table := NewTable(100, 4, "", "", nil)
 	var ended []string
@@ -49,7 +49,7 @@ func TestManyClients(t *testing.T) {
 	logIn("adam 2", "adam")
 	logIn("greedy 4", "greedy")
 	if want := []string{"greedy 3", "adam 2", "greedy 4"}; !slices.Equal(ended, want) {
-		t.Errorf("ended %q, want %q", ended, want)
+		t.Errorf("evicted %q, want %q", ended, want)
 	}
 	first.Remove()
 	first.Remove()
@@ -58,7 +58,7 @@ func TestManyClients(t *testing.T) {
 	}
 }
 
-// Each silent connection has an address of its own. The oldest ones end.
+// Each silent connection comes from a different address. The oldest ones are evicted.
 func TestSilentConnectionsOfManyAddresses(t *testing.T) {
 	table := NewTable(10, 10, "", "", nil)
 	var ended []byte
@@ -66,6 +66,6 @@ func TestSilentConnectionsOfManyAddresses(t *testing.T) {
 		table.Add(netip.AddrFrom4([4]byte{10, 0, 0, i}), func() { ended = append(ended, i) })
 	}
 	if want := []byte{0, 1, 2}; !slices.Equal(ended, want) {
-		t.Errorf("ended %v, want %v", ended, want)
+		t.Errorf("evicted %v, want %v", ended, want)
 	}
 }

@@ -9,19 +9,19 @@ import (
 	"cistern/bridge/netutil/progress"
 )
 
-// conn is a TCP connection that reports its traffic and its activity to its Dialer.
+// conn is a TCP connection that reports its traffic and activity to its Dialer.
 type conn struct {
 	net.Conn
 	dialer *Dialer
 	opened time.Time
 	isIPv6 bool
 
-	// dialer.mu guards the fields below.
+	// The fields below are guarded by dialer.mu.
 	usage        usage
-	pendingSince time.Time     // the last write at which all earlier bytes were acknowledged
-	isUpstream   bool          // the handshake with the proxy is over, if there is one
-	firstWrite   time.Time     // to the upstream
-	roundTrip    time.Duration // from firstWrite to the first bytes of the response; 0 before them
+	pendingSince time.Time     // time of the last write at which all earlier bytes had been acknowledged
+	isUpstream   bool          // the proxy handshake, if any, is complete
+	firstWrite   time.Time     // first write to the upstream
+	roundTrip    time.Duration // from firstWrite to the first byte of the response; 0 until then
 }
 
 func newConn(d *Dialer, nc net.Conn) *conn {
@@ -29,7 +29,7 @@ func newConn(d *Dialer, nc net.Conn) *conn {
 	return &conn{Conn: nc, dialer: d, opened: time.Now(), isIPv6: ok && remote.IP.To4() == nil}
 }
 
-// reachUpstream notes that all further bytes are from or to the upstream, and not a proxy.
+// reachUpstream records that all further bytes are exchanged with the upstream rather than a proxy.
 func (c *conn) reachUpstream() {
 	c.dialer.mu.Lock()
 	defer c.dialer.mu.Unlock()
@@ -62,8 +62,8 @@ func (c *conn) noteRead(n int) {
 	}
 }
 
-// Write counts the bytes before it sends them. A rate limiter charges bytes twice if they are counted after their response,
-// which may arrive before Write returns.
+// Write counts the bytes before sending them. The response may arrive before Write returns, and a rate
+// limiter charges twice for bytes that are counted after their response.
 func (c *conn) Write(b []byte) (int, error) {
 	c.noteWrite(len(b))
 	n, err := c.Conn.Write(b)

@@ -1,12 +1,13 @@
-// Package dialer opens the TCP connections to the centre: directly or through a proxy, and with packets that pass
-// modems and tunnels.
+// Package dialer opens TCP connections to the upstream, directly or through a proxy, with packets small
+// enough to get through modems and tunnels.
 //
-// Packets have at most 1,280 bytes. Some links drop even these without a notice. Then small requests pass, and TCP
-// repeats the first large packet for ever. The Dialer detects this, and changes to packets of 576 bytes for a day.
-// The price is two timeouts a day on such a link, and 6 % more bytes for headers.
+// Packets are at most 1,280 bytes. Some links silently drop even those, in which case small requests get
+// through but TCP retransmits the first large packet forever. The Dialer detects such an MTU black hole and
+// switches to 576-byte packets for a day. On an affected link this costs two timeouts a day and 6% more bytes
+// in headers.
 //
-// Since all connections of an uplink come from one Dialer, it also measures the link: the bytes that a carrier bills
-// ([Dialer.Traffic]), and whether anything still arrives ([Dialer.Link]).
+// Because all connections of an uplink come from one Dialer, it also measures the link: the bytes that a
+// carrier bills for ([Dialer.Traffic]), and whether anything is still arriving ([Dialer.Link]).
 package dialer
 
 import (
@@ -21,37 +22,43 @@ import (
 )
 
 const (
-	// A connection has stalled if TCP has repeated a large packet retransmitsMin times in vain, before the peer has
-	// acknowledged ackedMax bytes. More acknowledged bytes suggest that large packets have passed.
+	// A connection has stalled if TCP has unsuccessfully retransmitted a large packet retransmitsMin times
+	// before the peer has acknowledged ackedMax bytes. More acknowledged bytes than that suggest that large
+	// packets do get through.
 	retransmitsMin = 3
 	ackedMax       = 16 << 10
-	// stallsWithin is the longest time between two stalls that count as a sign of lost large packets.
+	// stallsWithin is how close together two stalls must be to indicate that large packets are being dropped.
 	stallsWithin = 10 * time.Minute
-	// smallFor is the time for which packets stay small.
+	// smallFor is how long packets stay small.
 	smallFor = 24 * time.Hour
 )
 
-// Dialer opens connections. The zero value connects directly. Its methods may be called from any goroutine.
+// Dialer opens connections. The zero value connects directly. It is safe for concurrent use.
 type Dialer struct {
 	Proxy *Proxy // nil for none
-	// OmitsProbes turns TCP's keep-alive probes off, for a protocol that has its own. They take 25 kB an hour for each connection.
+	// OmitsProbes disables TCP keep-alive probes, for protocols that have their own. The probes cost 25 kB
+	// per hour per connection.
 	OmitsProbes bool
 
 	mu         sync.Mutex
-	stalledAt  time.Time // the end of the first stalled connection within stallsWithin
+	stalledAt  time.Time // when the first stalled connection within stallsWithin was closed
 	smallUntil time.Time
 	open       map[*conn]struct{}
-	closed     traffic   // of closed connections and failed attempts
+	closed     traffic   // traffic of closed connections and failed attempts
 	heardAt    time.Time // see Link.HeardAt
 	askedAt    time.Time // see Link.AskedAt
 }
 
-// Dial connects to address, which is host:port. The result has a method NetConn that returns the TCP connection.
+// Dial connects to address (host:port). The returned connection has a NetConn method that returns the
+// underlying TCP connection.
+//
+// Without a proxy, errors are those of [net.Dialer.DialContext]. With a proxy, they don't wrap their cause,
+// so that they can't be mistaken for errors from the upstream.
 func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	d.noteAsked(time.Now())
 	nc, err := d.connect(ctx, network, address)
 	if err != nil {
-		if !isOver(ctx) { // a rejection is a response
+		if !isOver(ctx) { // a rejection counts as a response
 			d.noteHeard(time.Now())
 		}
 		return nil, err
@@ -60,13 +67,14 @@ func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, e
 	return nc, nil
 }
 
-// isOver reports whether ctx has ended. Package net may notice its deadline before ctx does.
+// isOver reports whether ctx is canceled or past its deadline. Package net may notice the deadline before ctx
+// does.
 func isOver(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
 	return ctx.Err() != nil || ok && !time.Now().Before(deadline)
 }
 
-// connect returns a *conn.
+// connect dials directly or through the proxy. The connection it returns is always a *conn.
 func (d *Dialer) connect(ctx context.Context, network, address string) (net.Conn, error) {
 	if d.Proxy != nil {
 		return d.Proxy.connect(ctx, d.dialTCP, address)
@@ -103,15 +111,16 @@ func (d *Dialer) dialTCP(ctx context.Context, network, address string) (net.Conn
 	return c, nil
 }
 
-// LosesLarge reports whether large packets vanish on the way, so that new connections use small ones.
+// LosesLarge reports whether the link drops large packets, in which case new connections use small ones.
 func (d *Dialer) LosesLarge() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return time.Now().Before(d.smallUntil)
 }
 
-// noteEnd notes the last state of a connection. An outage stalls connections too. So a stall counts only if its
-// connection was opened after another stall: small packets have passed between the two. The caller holds d.mu.
+// noteEnd examines the final state of a connection. An outage also stalls connections, so a stall only counts
+// if its connection was opened after another stall, which proves that small packets got through in between.
+// The caller must hold d.mu.
 func (d *Dialer) noteEnd(opened time.Time, s progress.State) {
 	if s.Retransmits < retransmitsMin || s.Pending <= transport.SmallSegmentBytes || s.Acked > ackedMax {
 		return

@@ -21,15 +21,15 @@ func TestSmallPacketsAfterTwoStalls(t *testing.T) {
 	stalled := progress.State{Retransmits: 5, Pending: 5000, Acked: 300}
 	for name, tt := range map[string]struct {
 		second   progress.State
-		pause    time.Duration // between the connections; negative: both were open at once
+		pause    time.Duration // between the connections; negative if both were open at the same time
 		isChange bool
 	}{
-		"large packets vanish":      {stalled, time.Second, true},
-		"one outage":                {stalled, -1, false},
-		"two outages":               {stalled, time.Hour, false},
-		"large packets have passed": {progress.State{Retransmits: 5, Pending: 5000, Acked: 1 << 20}, time.Second, false},
-		"a small packet vanishes":   {progress.State{Retransmits: 5, Pending: 100}, time.Second, false},
-		"the centre does not read":  {progress.State{Pending: 5000}, time.Second, false},
+		"large packets are dropped":  {stalled, time.Second, true},
+		"one outage":                 {stalled, -1, false},
+		"two outages":                {stalled, time.Hour, false},
+		"large packets got through":  {progress.State{Retransmits: 5, Pending: 5000, Acked: 1 << 20}, time.Second, false},
+		"a small packet is dropped":  {progress.State{Retransmits: 5, Pending: 100}, time.Second, false},
+		"the upstream does not read": {progress.State{Pending: 5000}, time.Second, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var d Dialer
@@ -52,8 +52,8 @@ func TestSmallPacketsAfterTwoStalls(t *testing.T) {
 	}
 }
 
-// The proxies of the tests connect user "u" with password "right" to target. The centre speaks first.
-const target, greeting = "centre.invalid:9092", "INFO"
+// The test proxies connect user "u" with password "right" to target. The upstream speaks first.
+const target, greeting = "upstream.invalid:9092", "INFO"
 
 func serveHTTP(c net.Conn) {
 	r, err := http.ReadRequest(bufio.NewReader(c))
@@ -68,7 +68,7 @@ func serveSOCKS(c net.Conn) {
 	for _, step := range [][2]string{
 		{"\x05\x02\x00\x02", "\x05\x02"},
 		{"\x01\x01u\x05right", "\x01\x00"},
-		{"\x05\x01\x00\x03\x0ecentre.invalid\x23\x84", "\x05\x00\x00\x01\x00\x00\x00\x00\x00\x00" + greeting},
+		{"\x05\x01\x00\x03\x10upstream.invalid\x23\x84", "\x05\x00\x00\x01\x00\x00\x00\x00\x00\x00" + greeting},
 	} {
 		got := make([]byte, len(step[0]))
 		if io.ReadFull(c, got); string(got) != step[0] {
@@ -78,7 +78,7 @@ func serveSOCKS(c net.Conn) {
 	}
 }
 
-// listen returns the address of a server that calls serve for one connection after the other.
+// listen returns the address of a server that calls serve for one connection at a time.
 func listen(t *testing.T, serve func(net.Conn)) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -116,7 +116,7 @@ func TestProxy(t *testing.T) {
 			check(t.Context(), through(t, scheme, porttest.Reserve(t), &password), "can't be reached")
 			ctx, cancel := context.WithCancel(t.Context())
 			silent := listen(t, func(c net.Conn) { c.Read(make([]byte, 1)); cancel(); io.Copy(io.Discard, c) })
-			check(ctx, through(t, scheme, silent, &password), "no answer")
+			check(ctx, through(t, scheme, silent, &password), "no response")
 			d := through(t, scheme, listen(t, serve), &password)
 			check(t.Context(), d, "password_file")
 
@@ -136,7 +136,7 @@ func TestProxy(t *testing.T) {
 	}
 }
 
-// Stalls of connections that overlap in time don't hide each other.
+// Stalls on connections that overlap in time don't mask each other.
 func TestStallsOfTwoConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var d Dialer

@@ -6,30 +6,35 @@ import (
 	"cistern/bridge/netutil/progress"
 )
 
-// queueingMin is the least delay that counts as a queue on the link. Delayed ACKs cause up to half of it.
+// queueingMin is the smallest delay that counts as queueing on the link. Delayed ACKs can account for up to
+// half of it.
 const queueingMin = 100 * time.Millisecond
 
-// Link has what the connections of a Dialer show of the link at one moment.
+// Link is a snapshot of the link, as seen by the connections of a Dialer.
 type Link struct {
-	// Silence is how long TCP has waited for an acknowledgment while no packet has arrived on any connection. It stays short on a
-	// slow link, however long a message takes. It is 0 outside Linux, and says nothing about the link behind a proxy.
+	// Silence is how long TCP has been waiting for an acknowledgment without a packet arriving on any
+	// connection. It stays short on a slow link, however long a message takes. It is always 0 outside Linux,
+	// and says nothing about the link beyond a proxy.
 	Silence time.Duration
-	// HeardAt is when the upstream last sent bytes, or closed or rejected a connection; zero: never.
+	// HeardAt is when the upstream last sent data, or closed or rejected a connection. It is zero if it never
+	// has.
 	HeardAt time.Time
-	// AskedAt is the first dial or write after HeardAt; zero: there was none. It outlasts the connection. Not every write has a
-	// response, so the caller has to know whether one is due.
+	// AskedAt is the time of the first dial or write after HeardAt, or zero if there was none. It persists
+	// after the connection closes. Not every write gets a response, so the caller has to know whether one is
+	// due.
 	AskedAt time.Time
-	// RoundTrip is the shortest time that the first request of an open connection has taken; 0: not known. Unlike TCP's
-	// measurement it includes the link behind a proxy.
+	// RoundTrip is the shortest time that the first request on any open connection took, or 0 if unknown.
+	// Unlike TCP's own measurement, it includes the link beyond a proxy.
 	RoundTrip time.Duration
-	// IsSaturated is true if bytes queue for the network, in the kernel or on the link, although the peer has room for them.
+	// IsSaturated is true if bytes are queueing in the kernel or on the link even though the peer could
+	// accept them.
 	IsSaturated bool
-	// Delivered is the number of bytes that TCP's peers have acknowledged on the open connections. Unlike Traffic, it
-	// rises steadily during a long write. It is 0 outside Linux.
+	// Delivered is the number of bytes that the peers have acknowledged at the TCP level on the open
+	// connections. Unlike Traffic, it increases steadily during a long write. It is always 0 outside Linux.
 	Delivered int64
 }
 
-// Link returns the present state of the link.
+// Link returns the current state of the link.
 func (d *Dialer) Link() Link {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -53,7 +58,7 @@ type socketState struct {
 	pendingSince time.Time // as in conn
 }
 
-// silence returns Link.Silence.
+// silence computes Link.Silence.
 func silence(sockets []socketState, heardAt, now time.Time) time.Duration {
 	var longestWait time.Duration
 	quiet := now.Sub(heardAt)

@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The handshake with a proxy counts as traffic, but is no sign of the upstream.
+// The handshake with a proxy counts as traffic, but not as a sign of life from the upstream.
 func TestProxyIsNotTheUpstream(t *testing.T) {
 	password := "right"
 	d := through(t, "socks5", listen(t, serveSOCKS), &password)
@@ -16,7 +16,7 @@ func TestProxyIsNotTheUpstream(t *testing.T) {
 	await.NoError(t, err)
 	defer c.Close()
 	if l := d.Link(); !l.HeardAt.IsZero() || l.AskedAt.IsZero() {
-		t.Errorf("after the handshake: got %+v, want the dial unanswered", l)
+		t.Errorf("after the handshake: got %+v, want no response to the dial", l)
 	}
 	if sent, received := d.Traffic(); sent == 0 || received == 0 {
 		t.Errorf("after the handshake: got %d bytes sent and %d received", sent, received)
@@ -24,11 +24,12 @@ func TestProxyIsNotTheUpstream(t *testing.T) {
 	_, err = io.ReadFull(c, make([]byte, len(greeting)))
 	await.NoError(t, err)
 	if l := d.Link(); l.HeardAt.IsZero() || !l.AskedAt.IsZero() {
-		t.Errorf("after the greeting: got %+v, want the dial answered", l)
+		t.Errorf("after the greeting: got %+v, want a response to the dial", l)
 	}
 }
 
-// Otherwise each reconnect on a dead link would look like a sign of life.
+// Closing a connection locally is not a response. Otherwise every reconnect on a dead link would look like a
+// sign of life.
 func TestOwnCloseIsNoResponse(t *testing.T) {
 	var d Dialer
 	c, err := d.Dial(t.Context(), "tcp", listen(t, func(c net.Conn) { io.Copy(io.Discard, c) }))
@@ -38,7 +39,7 @@ func TestOwnCloseIsNoResponse(t *testing.T) {
 	c.Close()
 	c.Read(make([]byte, 1))
 	if l := d.Link(); !l.HeardAt.IsZero() || l.AskedAt.IsZero() {
-		t.Errorf("got %+v, want the write unanswered", l)
+		t.Errorf("got %+v, want no response to the write", l)
 	}
 	before, _ := d.Traffic()
 	c.Close()

@@ -16,10 +16,10 @@ import (
 	"golang.org/x/net/proxy"
 )
 
-// headerBytesMax is the size limit of the answer to HTTP CONNECT.
+// headerBytesMax is the size limit of the response to HTTP CONNECT.
 const headerBytesMax = 16 << 10
 
-// defaultPorts has the port for each kind of proxy.
+// defaultPorts maps each proxy scheme to its default port.
 var defaultPorts = map[string]string{"http": "80", "socks5": "1080"}
 
 // Proxy is a SOCKS5 proxy, or an HTTP proxy that allows CONNECT. The proxy resolves host names.
@@ -29,8 +29,9 @@ type Proxy struct {
 	password        func() string
 }
 
-// NewProxy returns the proxy at http://host[:80] or socks5://host[:1080]. user is "" for no login. password is called for
-// each connection.
+// NewProxy returns the proxy at http://host[:80] or socks5://host[:1080]. If user is "", it does not
+// authenticate. password is called for each connection. It returns an error if the URL has any other form or
+// contains credentials.
 func NewProxy(text, user string, password func() string) (*Proxy, error) {
 	u, err := url.Parse(text)
 	if err != nil || u.User != nil || u.Hostname() == "" || defaultPorts[u.Scheme] == "" {
@@ -40,8 +41,8 @@ func NewProxy(text, user string, password func() string) (*Proxy, error) {
 	return &Proxy{scheme: u.Scheme, address: address, user: user, password: password}, nil
 }
 
-// connect returns a connection to address through the proxy. Its errors don't wrap their causes, since callers would
-// take these for faults of the centre.
+// connect returns a connection to address through the proxy. Its errors don't wrap their causes, because
+// callers would mistake those for upstream failures.
 func (p *Proxy) connect(ctx context.Context, dial func(ctx context.Context, network, address string) (net.Conn, error), address string) (net.Conn, error) {
 	nc, err := dial(ctx, "tcp", p.address)
 	if err != nil {
@@ -54,7 +55,7 @@ func (p *Proxy) connect(ctx context.Context, dial func(ctx context.Context, netw
 		err = p.connectSOCKS(nc, address)
 	}
 	if !stop() {
-		err = fmt.Errorf("no answer (%v)", ctx.Err())
+		err = fmt.Errorf("no response (%v)", ctx.Err())
 	}
 	if err != nil {
 		nc.Close()
@@ -81,17 +82,18 @@ func (p *Proxy) connectHTTP(nc net.Conn, address string) error {
 		return err
 	}
 	if answer.StatusCode/100 != 2 {
-		return fmt.Errorf("it answers %.100q", answer.Status)
+		return fmt.Errorf("it responded with %.100q", answer.Status)
 	}
 	return nil
 }
 
-// readHeader reads up to the first empty line, byte by byte: the bytes behind it are from the centre.
+// readHeader reads up to the first empty line. It reads byte by byte, because whatever follows comes from the
+// upstream.
 func readHeader(r io.Reader) (header []byte, err error) {
 	var b [1]byte
 	for !bytes.HasSuffix(header, []byte("\n\r\n")) && !bytes.HasSuffix(header, []byte("\n\n")) {
 		if len(header) == headerBytesMax {
-			return nil, errors.New("its answer is too long")
+			return nil, errors.New("its response is too long")
 		}
 		if _, err := io.ReadFull(r, b[:]); err != nil {
 			return nil, err
@@ -113,7 +115,7 @@ func (p *Proxy) connectSOCKS(nc net.Conn, address string) error {
 	return err
 }
 
-// openConn is a proxy.Dialer that returns a connection which is open already.
+// openConn is a proxy.Dialer that returns an already open connection.
 type openConn struct{ nc net.Conn }
 
 func (o openConn) Dial(_, _ string) (net.Conn, error) { return o.nc, nil }

@@ -9,31 +9,32 @@ import (
 	"cistern/bridge/netutil/progress"
 )
 
-// Sizes of headers, in bytes.
+// Header sizes, in bytes.
 const (
 	ipv4Header      = 20
 	ipv6Header      = 40
 	tcpHeader       = 20
 	timestampOption = 12 // RFC 7323, with padding
-	synOptions      = 8  // the other options of SYN and SYN-ACK: MSS, window scale, SACK permitted
+	synOptions      = 8  // the other options in SYN and SYN-ACK: MSS, window scale, SACK permitted
 )
 
 const (
-	// closingPackets is the number of packets in each direction that end a connection. It is an estimate, since the kernel
-	// sends them after the socket is closed: FIN and ACK take two, RST takes one.
+	// closingPackets is the number of packets in each direction that it takes to close a connection. It is an
+	// estimate, because the kernel sends them after the socket is closed: FIN and ACK take two, and RST takes
+	// one.
 	closingPackets = 1
-	// typicalPayload is the payload of a full packet, for estimates.
+	// typicalPayload is the payload size of a full packet, used for estimates.
 	typicalPayload = 1208
-	// recountAfter is how long the kernel's counts of an idle connection are reused.
+	// recountAfter is how long the kernel's counters for an idle connection are cached.
 	recountAfter = time.Second
 )
 
-// Traffic returns the bytes of all IP packets that the Dialer's connections have sent and received so far, which is what a
-// carrier bills. Besides the payload these are the headers of IP and TCP, pure ACKs, handshakes, failed attempts to connect,
-// keep-alive probes and retransmissions. DNS is not counted. The numbers of packets come from Linux's TCP_INFO; other systems
-// get an estimate.
+// Traffic returns the total size of the IP packets that the Dialer's connections have sent and received so
+// far, which is what a carrier bills for. Besides the payload, this includes IP and TCP headers, pure ACKs,
+// handshakes, failed connection attempts, keep-alive probes and retransmissions. DNS is not counted. Packet
+// counts come from Linux's TCP_INFO, and are estimated on other systems.
 //
-// The bytes of a running Write count already, so sent may decrease if that fails.
+// The bytes of a Write in progress are already counted, so sent may decrease if that Write fails.
 func (d *Dialer) Traffic() (sent, received int64) {
 	now := time.Now()
 	d.mu.Lock()
@@ -50,7 +51,7 @@ func (d *Dialer) Traffic() (sent, received int64) {
 	return sum.sent, sum.received
 }
 
-// traffic has a number for each direction.
+// traffic holds a count for each direction.
 type traffic struct{ sent, received int64 }
 
 func (t *traffic) add(o traffic) {
@@ -58,14 +59,14 @@ func (t *traffic) add(o traffic) {
 	t.received += o.received
 }
 
-// usage has the counts of one connection.
+// usage holds the counters of one connection.
 type usage struct {
 	payload traffic // bytes written and read
-	data    traffic // estimated packets with payload, in case the kernel does not count
+	data    traffic // estimated number of packets with payload, in case the kernel has no counters
 	packets traffic // as counted by the kernel
 
-	last      progress.Packets // the kernel's counts at countedAt
-	unsent    int64            // bytes that waited in the kernel then
+	last      progress.Packets // the kernel's counters at countedAt
+	unsent    int64            // bytes that were queued in the kernel at that time
 	countedAt time.Time
 	isStale   bool // bytes were written or read since countedAt
 }
@@ -84,7 +85,7 @@ func (u *usage) addRead(n int) {
 
 func packetsOf(payload int) int64 { return int64((payload + typicalPayload - 1) / typicalPayload) }
 
-// count takes over the kernel's counts, unless there are none.
+// count updates u from the kernel's counters, if there are any.
 func (u *usage) count(s progress.State) {
 	p := s.Packets
 	if p == (progress.Packets{}) {
@@ -95,7 +96,7 @@ func (u *usage) count(s progress.State) {
 	u.last, u.unsent = p, int64(s.Unsent)
 }
 
-// total returns the bytes of the connection's IP packets.
+// total returns the total size of the connection's IP packets.
 func (u *usage) total(isIPv6 bool) traffic {
 	packets, hasTimestamps := u.packets, u.last.HasTimestamps
 	if packets == (traffic{}) {
@@ -110,8 +111,8 @@ func (u *usage) total(isIPv6 bool) traffic {
 	}
 }
 
-// final returns the total of a connection that is closed in the state last. Its unsent bytes don't count: a connection
-// is closed with such bytes when the link is down.
+// final returns the total for a connection that is being closed in state last. Unsent bytes are not counted,
+// because a connection is closed with unsent bytes when the link is down.
 func (u *usage) final(last progress.State, isIPv6 bool) traffic {
 	u.count(last)
 	t := u.total(isIPv6)
@@ -132,8 +133,8 @@ func headerBytes(isIPv6, hasTimestamps bool) int64 {
 	return n
 }
 
-// attempts counts the packets of one dial's failed attempts to connect. A net.Dialer tries the addresses of a host one
-// after the other, but IPv4 and IPv6 at the same time.
+// attempts counts the packets of the failed connection attempts within one dial. A net.Dialer tries a host's
+// addresses sequentially, but races IPv4 against IPv6.
 type attempts struct {
 	mu      sync.Mutex
 	running map[string]attempt // by network: tcp4 or tcp6
@@ -146,11 +147,11 @@ type attempt struct {
 	release func() progress.State // nil if the socket is not held
 }
 
-// begin notes an attempt. So the previous one on the same network has failed.
+// begin records a new attempt, which implies that the previous one on the same network has failed.
 func (a *attempts) begin(network, address string, socket syscall.RawConn) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.isOver { // the other network has won
+	if a.isOver { // the other network has won the race
 		return
 	}
 	if previous, ok := a.running[network]; ok {
@@ -162,7 +163,7 @@ func (a *attempts) begin(network, address string, socket syscall.RawConn) {
 	a.running[network] = attempt{address, progress.Hold(socket)}
 }
 
-// end returns the bytes of all attempts except the one that has led to nc. nc is nil if all have failed.
+// end returns the bytes used by all attempts except the one that produced nc. nc is nil if they all failed.
 func (a *attempts) end(nc net.Conn) traffic {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -176,7 +177,7 @@ func (a *attempts) end(nc net.Conn) traffic {
 	return a.failed
 }
 
-// end releases the socket, and returns the bytes of its SYN packets and of the RST that has rejected them.
+// end releases the socket and returns the size of its SYN packets and of the RST that rejected them.
 func (a attempt) end(network string) traffic {
 	packets := progress.Packets{Sent: 1}
 	if a.release != nil {

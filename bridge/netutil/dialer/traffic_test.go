@@ -35,7 +35,8 @@ func TestUsage(t *testing.T) {
 	}
 }
 
-// halfWriter is a connection whose writes report an error after half of the bytes, although the peer has received them all.
+// halfWriter is a connection whose writes report an error after half of the bytes, even though the peer has
+// received them all.
 type halfWriter struct {
 	net.Conn
 	onReceive func()

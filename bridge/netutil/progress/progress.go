@@ -1,10 +1,11 @@
-// Package progress limits writes to the network by their progress, and not by their size. So a large message arrives over a
-// slow link, and a connection whose peer has stopped still ends.
+// Package progress times out network writes based on their progress rather than their total duration. A large
+// message can then get through a slow link, while a connection whose peer has stopped still fails.
 //
-// Progress is measured in bytes that the peer has acknowledged. The return of a write comes too late: Linux wakes a writer only when a third of
-// the send buffer is free. A write can't be repeated after a deadline either, since TLS fails for good then.
+// Progress is measured in bytes acknowledged by the peer. Waiting for a write to return would be too coarse,
+// because Linux only wakes a writer once a third of the send buffer is free. Nor can a write be retried after
+// its deadline, because that permanently breaks a TLS connection.
 //
-// [Of] also returns the kernel's other measurements of a connection, such as its packet counts.
+// [Of] also returns the kernel's other statistics for a connection, such as its packet counts.
 package progress
 
 import (
@@ -15,17 +16,18 @@ import (
 	"time"
 )
 
-// ErrStalled is the error of a write without progress.
+// ErrStalled is returned for a write that makes no progress.
 var ErrStalled = errors.New("the peer has stopped reading, or the network has failed")
 
-// BytesMin is the least number of bytes that count as progress of an incomplete packet from a client. It is more than the pings
-// of a client whose packet has a wrong length.
+// BytesMin is the minimum number of bytes that count as progress on an incomplete packet from a client. It is
+// more than the pings of a client that sent a packet with a wrong length add up to.
 const BytesMin = 1 << 10
 
-// checks is the number of times that a write is checked within its timeout.
+// checks is how many times a write is checked within its timeout.
 const checks = 10
 
-// Write writes b to nc. See Watch.
+// Write writes b to nc under [Watch]. It returns [ErrStalled] if the write makes no progress for timeout, and
+// otherwise the error from nc.
 func Write(nc net.Conn, b []byte, timeout time.Duration) (n int, err error) {
 	err = Watch(nc, timeout, func() error {
 		n, err = nc.Write(b)
@@ -34,9 +36,9 @@ func Write(nc net.Conn, b []byte, timeout time.Duration) (n int, err error) {
 	return n, err
 }
 
-// Watch calls write, which writes to nc, and returns its error. If the peer acknowledges no byte for timeout, Watch interrupts
-// write and returns ErrStalled; nc can't be written after that. A write deadline of nc holds, too. If there is no TCP socket
-// of Linux below nc, timeout limits the whole call.
+// Watch calls write, which writes to nc, and returns its error. If the peer acknowledges nothing for timeout,
+// Watch interrupts write and returns [ErrStalled], after which nc can no longer be written to. Any write
+// deadline on nc still applies. If nc is not backed by a Linux TCP socket, timeout limits the whole call.
 func Watch(nc net.Conn, timeout time.Duration, write func() error) error {
 	w := &watchdog{nc: nc, interval: timeout / checks}
 	w.mu.Lock()
@@ -60,8 +62,8 @@ type watchdog struct {
 
 	mu        sync.Mutex
 	timer     *time.Timer
-	acked     uint64 // at the last check
-	unchanged int    // checks since acked has changed
+	acked     uint64 // as of the last check
+	unchanged int    // checks since acked last changed
 	isDone    bool
 }
 
@@ -85,40 +87,43 @@ func (w *watchdog) check() {
 // State is the progress of a TCP connection.
 type State struct {
 	Acked      uint64    // bytes that the peer has acknowledged
-	Pending    int       // written bytes that it has not acknowledged
-	SentAt     time.Time // about when it last acknowledged bytes
-	ReceivedAt time.Time // when its last bytes arrived
+	Pending    int       // bytes written but not yet acknowledged
+	SentAt     time.Time // approximately when the peer last acknowledged data
+	ReceivedAt time.Time // when data last arrived from the peer
 
-	Retransmits int // of the oldest unacknowledged packet
+	Retransmits int // retransmissions of the oldest unacknowledged packet
 
-	// AwaitsAck is true if the peer owes an acknowledgment for pending bytes. A peer that has closed its receive
-	// window owes none, as long as it responds to window probes.
+	// AwaitsAck is true if the peer owes an acknowledgment for pending bytes. A peer that has closed its
+	// receive window does not, as long as it responds to window probes.
 	AwaitsAck bool
-	AckAt     time.Time     // when the last acknowledgment arrived, even a duplicate
-	Unsent    int           // the part of Pending that was never sent
-	IsBlocked bool          // the peer's receive window holds Unsent back, and not the network
-	Queueing  time.Duration // the smoothed round-trip time minus the shortest one
+	AckAt     time.Time     // when the last acknowledgment arrived, including duplicates
+	Unsent    int           // the part of Pending that has never been sent
+	IsBlocked bool          // Unsent is held back by the peer's receive window rather than by the network
+	Queueing  time.Duration // the smoothed round-trip time minus the minimum
 
 	Packets Packets
 }
 
-// Packets counts the packets of a TCP connection, with handshake, pure ACKs, keep-alive probes and retransmissions. It counts
-// them as they are on the wire, also with segmentation offload. It is zero before Linux 4.2.
+// Packets counts the packets of a TCP connection, including the handshake, pure ACKs, keep-alive probes and
+// retransmissions. It counts packets as they appear on the wire, even with segmentation offload. It is zero
+// before Linux 4.2.
 type Packets struct {
-	Sent, Received uint32 // they wrap around
-	ResentBytes    int64  // payload of the retransmissions
-	HasTimestamps  bool   // each packet has the timestamp option of RFC 7323
+	Sent, Received uint32 // these wrap around
+	ResentBytes    int64  // payload bytes of the retransmissions
+	HasTimestamps  bool   // every packet carries the timestamp option of RFC 7323
 }
 
-// Of returns the progress of the TCP connection below nc. It returns the zero State without TCP, and outside Linux.
+// Of returns the progress of the TCP connection underlying nc. It returns the zero State if there is none, or
+// outside Linux.
 func Of(nc net.Conn) (s State) {
 	if socket, _ := Socket(nc); socket != nil {
-		_ = socket.Control(func(fd uintptr) { s = stateOf(int(fd)) }) // fails only if nc is closed
+		_ = socket.Control(func(fd uintptr) { s = stateOf(int(fd)) }) // only fails if nc is closed
 	}
 	return s
 }
 
-// Socket returns the socket below nc, or nil. isPlain is true if that is nc itself, without layers like TLS.
+// Socket returns the socket underlying nc, or nil. isPlain is true if nc is the socket itself, with no layers
+// such as TLS on top.
 func Socket(nc net.Conn) (socket syscall.RawConn, isPlain bool) {
 	isPlain = true
 	for {

@@ -27,13 +27,13 @@ func connected(t *testing.T) (ours, theirs net.Conn) {
 	return ours, theirs
 }
 
-// layer is a connection above another one, like that of TLS.
+// layer is a connection layered on top of another, as with TLS.
 type layer struct{ net.Conn }
 
 func (l layer) NetConn() net.Conn { return l.Conn }
 
-// One write goes on for any number of checks while the peer reads, and is interrupted when the peer has stopped. The test makes
-// the checks itself, so it does not depend on the speed of the computer.
+// A write survives any number of checks while the peer is reading, and is interrupted once the peer stops.
+// The test triggers the checks itself, so it does not depend on the speed of the host.
 func TestAcknowledgedBytesAreProgress(t *testing.T) {
 	ours, theirs := connected(t)
 	nc := layer{ours}
@@ -57,7 +57,7 @@ func TestAcknowledgedBytesAreProgress(t *testing.T) {
 			t.Fatalf("check %d saw no progress", i)
 		}
 	}
-	await.True(t, func() bool { return Of(nc).Pending > 0 }, "bytes that wait")
+	await.True(t, func() bool { return Of(nc).Pending > 0 }, "pending bytes")
 	for w.unchanged < checks {
 		w.check()
 	}

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// optionTimestamps is TCPI_OPT_TIMESTAMPS of linux/tcp.h.
+// optionTimestamps is TCPI_OPT_TIMESTAMPS from linux/tcp.h.
 const optionTimestamps = 1
 
 func stateOf(fd int) State {
@@ -15,15 +15,16 @@ func stateOf(fd int) State {
 	if err != nil {
 		return State{}
 	}
-	pending, _ := unix.IoctlGetUint32(fd, unix.SIOCOUTQ) // 0 after an error
+	pending, _ := unix.IoctlGetUint32(fd, unix.SIOCOUTQ) // 0 on error
 	ago := func(ms uint32) time.Time { return time.Now().Add(-time.Duration(ms) * time.Millisecond) }
-	// If a packet can't even leave this machine, for lack of a route or because of its firewall, Linux counts
-	// probes instead of unacknowledged packets. A single probe may still be on its way.
+	// If a packet can't even leave this host, because there is no route or the firewall blocks it, Linux
+	// counts probes instead of unacknowledged packets. A single probe may still be in transit.
 	isOutstanding := info.Unacked > 0 || info.Probes > 1
 	return State{
 		Acked:   info.Bytes_acked,
 		Pending: int(pending),
-		// A peer that is gone sends no acknowledgements. A peer that does not read sends some, and gets no data.
+		// A dead peer sends no acknowledgments. A peer that is not reading does send some, but is sent no
+		// data.
 		SentAt:      ago(max(info.Last_ack_recv, info.Last_data_sent)),
 		ReceivedAt:  ago(info.Last_data_recv),
 		Retransmits: int(info.Retransmits),
@@ -38,8 +39,8 @@ func stateOf(fd int) State {
 	}
 }
 
-// isBlocked reports whether the peer's receive window has no room for another segment. Before Linux 5.4 the size of the
-// window reads as 0, and only a closed one is detected.
+// isBlocked reports whether the peer's receive window is too small for another segment. Before Linux 5.4 the
+// window size reads as 0, so only a closed window is detected.
 func isBlocked(info *unix.TCPInfo, pending uint32) bool {
 	if info.Notsent_bytes == 0 {
 		return false
@@ -51,8 +52,8 @@ func isBlocked(info *unix.TCPInfo, pending uint32) bool {
 	return inFlight+info.Snd_mss > info.Snd_wnd
 }
 
-// resentBytes returns the payload of all retransmissions. Before Linux 4.19 only their number is known, so it assumes that
-// they have the mean size.
+// resentBytes returns the total payload of all retransmissions. Before Linux 4.19 only their number is known,
+// so it assumes that they are of average size.
 func resentBytes(info *unix.TCPInfo) int64 {
 	if info.Bytes_sent > 0 || info.Segs_out == 0 {
 		return int64(info.Bytes_retrans)
@@ -60,11 +61,12 @@ func resentBytes(info *unix.TCPInfo) int64 {
 	return int64(info.Total_retrans) * int64(info.Bytes_acked/uint64(info.Segs_out))
 }
 
-// Hold keeps a socket open after its owner has closed it, until release is called. release returns the socket's last
-// state, and must be called once. It is for failed attempts to connect, whose socket package net does not return. Hold returns
-// nil if the process is out of file descriptors, and outside Linux.
+// Hold keeps a socket open after its owner has closed it, until release is called. release returns the
+// socket's final state and must be called exactly once. Hold exists for failed connection attempts, whose
+// sockets package net does not return. It returns nil if the process is out of file descriptors, and outside
+// Linux.
 func Hold(socket syscall.RawConn) (release func() State) {
-	_ = socket.Control(func(fd uintptr) { // fails only if the socket is closed
+	_ = socket.Control(func(fd uintptr) { // only fails if the socket is closed
 		held, err := unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {
 			return

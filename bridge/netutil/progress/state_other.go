@@ -6,5 +6,5 @@ import "syscall"
 
 func stateOf(int) State { return State{} }
 
-// Hold returns nil: only Linux reports the state of a socket.
+// Hold returns nil, because only Linux reports the state of a socket.
 func Hold(syscall.RawConn) (release func() State) { return nil }

@@ -1,5 +1,4 @@
-// Package atomicfile writes small files whole or not at all, and makes folders that survive a
-// power cut.
+// Package atomicfile writes small files atomically and creates directories that survive a power loss.
 package atomicfile
 
 import (
@@ -13,19 +12,20 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Write creates or replaces the file at path; fill writes its content. After a power cut
-// the file has either its old or its new content, and after Write has returned nil, the
-// new one. The mode is 0600 unless fill changes it.
+// Write creates or replaces the file at path, calling fill to write its content. After a power loss the file
+// has either its old or its new content, and always the new content once Write has returned nil. The mode is
+// 0600 unless fill changes it. Errors come from fill or from the file system.
 //
-// If root writes, the file gets the owner of the replaced file, or else of the folder. So a
-// service with a user of its own can read files that its administrator wrote. In /etc/cistern,
-// which belongs to root and the service's group, the mode is 0640 for that reason.
+// When run as root, Write gives the file the owner of the file it replaces, or else of the directory, so that
+// a service running as its own user can read files written by an administrator. For the same reason the mode
+// is 0640 in /etc/cistern, which belongs to root and the service's group.
 func Write(path string, fill func(*os.File) error) error { return write(path, fill, os.Rename) }
 
-// Create is Write for a new file. If the file exists, it returns fs.ErrExist and changes nothing.
+// Create is like Write but never replaces a file. It returns [fs.ErrExist] and changes nothing if the file
+// exists.
 func Create(path string, fill func(*os.File) error) error { return write(path, fill, os.Link) }
 
-// WriteBytes is Write with known content.
+// WriteBytes is like Write but takes the content as a byte slice.
 func WriteBytes(path string, content []byte) error {
 	return Write(path, func(f *os.File) error {
 		_, err := f.Write(content)
@@ -33,14 +33,14 @@ func WriteBytes(path string, content []byte) error {
 	})
 }
 
-// writing is held during a write, since two callers may write the same file.
+// writing serializes writes, since two callers may write the same file.
 var writing sync.Mutex
 
 func write(path string, fill func(*os.File) error, name func(from, to string) error) error {
 	writing.Lock()
 	defer writing.Unlock()
-	// The name is always the same, so that power cuts leave at most one file behind.
-	// It is removed first, since it could be a link to another file.
+	// The temporary name is fixed, so that power losses leave at most one file behind. Remove it first,
+	// because it could be a link to another file.
 	dir := filepath.Dir(path)
 	temporary := filepath.Join(dir, "."+filepath.Base(path)+".new")
 	if err := os.Remove(temporary); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -64,7 +64,7 @@ func write(path string, fill func(*os.File) error, name func(from, to string) er
 	return syncDir(dir)
 }
 
-// inherit changes the owner of f to that of path, or else of its folder, if root runs this process.
+// inherit gives f the owner of path, or else of its directory, if the process is running as root.
 func inherit(f *os.File, path string) error {
 	if os.Geteuid() != 0 {
 		return nil
@@ -90,9 +90,10 @@ func inherit(f *os.File, path string) error {
 	return nil
 }
 
-// MkdirAll creates a folder and its missing parents, and syncs the parents. Otherwise a power
-// cut could remove a new folder with all synced files in it. The parent of dir is synced even
-// if dir exists, since the process that created it may have ended before it synced.
+// MkdirAll creates a directory and any missing parents, and syncs the parents. Without that, a power loss
+// could remove a new directory along with all the synced files in it. The parent of dir is synced even if dir
+// exists, because the process that created it may have exited before syncing. Errors come from the file
+// system.
 func MkdirAll(dir string, mode os.FileMode) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -110,12 +111,12 @@ func MkdirAll(dir string, mode os.FileMode) error {
 	return syncDir(parent)
 }
 
-// syncDir is SyncDir, except in tests.
+// syncDir is SyncDir. Tests replace it.
 var syncDir = SyncDir
 
-// SyncDir makes creations, renames and removals in a folder durable.
+// SyncDir makes creations, renames and removals in a directory durable. Errors come from the file system.
 func SyncDir(dir string) error {
-	if runtime.GOOS == "windows" { // it can't sync a folder
+	if runtime.GOOS == "windows" { // Windows can't sync a directory
 		return nil
 	}
 	d, err := os.Open(dir)

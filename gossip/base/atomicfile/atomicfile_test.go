@@ -19,14 +19,14 @@ func TestWrite(t *testing.T) {
 			t.Errorf("got %q, %v; want %q", got, err, content)
 		}
 		if names, err := os.ReadDir(dir); err != nil || len(names) != 1 {
-			t.Errorf("the folder has %v, %v; want one file", names, err)
+			t.Errorf("the directory has %v, %v; want one file", names, err)
 		}
 	}
 	if err := Create(path, func(f *os.File) error { _, err := f.WriteString("first"); return err }); err != nil {
 		t.Fatal(err)
 	}
 	wantContent("first")
-	if err := os.Symlink("/dev/null", filepath.Join(dir, ".file.new")); err != nil { // as left by a power cut
+	if err := os.Symlink("/dev/null", filepath.Join(dir, ".file.new")); err != nil { // left over from a power loss
 		t.Fatal(err)
 	}
 	if err := WriteBytes(path, []byte("second")); err != nil {
@@ -59,9 +59,9 @@ func TestMkdirAllSyncsParents(t *testing.T) {
 		do   func() error
 		want []string
 	}{
-		{"three folders", func() error { return MkdirAll(dir+"/a/b/c", 0o700) }, []string{dir, dir + "/a", dir + "/a/b"}},
-		{"a fourth folder", func() error { return MkdirAll(dir+"/a/b/d", 0o700) }, []string{dir + "/a/b"}},
-		{"an existing folder", func() error { return MkdirAll(dir+"/a/b/c/", 0o700) }, []string{dir + "/a/b"}},
+		{"three directories", func() error { return MkdirAll(dir+"/a/b/c", 0o700) }, []string{dir, dir + "/a", dir + "/a/b"}},
+		{"a fourth directory", func() error { return MkdirAll(dir+"/a/b/d", 0o700) }, []string{dir + "/a/b"}},
+		{"an existing directory", func() error { return MkdirAll(dir+"/a/b/c/", 0o700) }, []string{dir + "/a/b"}},
 		{"a file", func() error { return WriteBytes(dir+"/a/file", nil) }, []string{dir + "/a"}},
 	} {
 		synced = nil
@@ -70,7 +70,7 @@ func TestMkdirAllSyncsParents(t *testing.T) {
 		}
 	}
 	if err := MkdirAll(dir+"/a/file/b", 0o700); err == nil {
-		t.Error("MkdirAll created a folder in a file")
+		t.Error("MkdirAll created a directory inside a file")
 	}
 }
 
@@ -97,9 +97,9 @@ func TestOwnerIsInherited(t *testing.T) {
 	if err := errors.Join(os.Chown(dir, 1234, 1235), os.Remove(path)); err != nil {
 		t.Fatal(err)
 	}
-	wantOwner(1234, 1235) // of the folder
+	wantOwner(1234, 1235) // inherited from the directory
 	if err := os.Chown(path, 1236, 1237); err != nil {
 		t.Fatal(err)
 	}
-	wantOwner(1236, 1237) // of the replaced file
+	wantOwner(1236, 1237) // inherited from the replaced file
 }

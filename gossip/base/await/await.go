@@ -1,5 +1,5 @@
-// Package await lets tests wait for events, and end at an error. Tests don't wait for a fixed time, since a busy
-// machine may need longer.
+// Package await helps tests wait for events and stop on errors. Tests should not sleep for a fixed time,
+// because a busy host may need longer.
 package await
 
 import (
@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// Limit is the time after which a wait counts as a hang. It is far longer than any wait on a busy machine.
-// Tests have no other limit on real time.
+// Limit is how long a wait may take before it is considered a hang. It is far longer than any legitimate wait
+// on a busy host, and it is the only real-time limit that tests use.
 const Limit = 2 * time.Minute
 
-// pollMax is the longest pause between two calls of a condition.
+// pollMax is the maximum delay between two polls of a condition.
 const pollMax = 20 * time.Millisecond
 
-// Until calls condition until it returns true. After Limit, Until returns false.
+// Until polls condition until it returns true. It returns false if that takes longer than Limit.
 func Until(condition func() bool) bool {
 	for end, pause := time.Now().Add(Limit), time.Millisecond; !condition(); pause = min(2*pause, pollMax) {
 		if time.Now().After(end) {
@@ -27,8 +27,8 @@ func Until(condition func() bool) bool {
 	return true
 }
 
-// True calls condition until it returns true. After Limit, it ends the test with "still waiting for" and the
-// event, which is formatted as by fmt.Sprintf.
+// True polls condition until it returns true. After Limit, it fails the test with "still waiting for"
+// followed by event, which is formatted as by fmt.Sprintf.
 func True(t testing.TB, condition func() bool, event string, args ...any) {
 	t.Helper()
 	if !Until(condition) {
@@ -36,8 +36,8 @@ func True(t testing.TB, condition func() bool, event string, args ...any) {
 	}
 }
 
-// Value receives from a channel, and ends the test after Limit. If the channel is closed, it returns the zero
-// value.
+// Value receives from a channel, failing the test if that takes longer than Limit. It returns the zero value
+// if the channel is closed.
 func Value[T any](t testing.TB, from <-chan T, event string, args ...any) T {
 	t.Helper()
 	limit := time.NewTimer(Limit)
@@ -51,14 +51,14 @@ func Value[T any](t testing.TB, from <-chan T, event string, args ...any) T {
 	}
 }
 
-// Context returns the context of the test, cancelled after Limit.
+// Context returns a context derived from the test's that is canceled after Limit.
 func Context(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeoutCause(t.Context(), Limit, fmt.Errorf("a hang: not done after %s", Limit))
+	ctx, cancel := context.WithTimeoutCause(t.Context(), Limit, fmt.Errorf("test hung: not done after %s", Limit))
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// NoError ends the test if err is not nil.
+// NoError fails the test immediately if err is not nil.
 func NoError(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// fakeTest records whether it was ended.
+// fakeTest records whether Fatalf was called.
 type fakeTest struct {
 	testing.TB
 	ended bool
@@ -22,7 +22,7 @@ func (f *fakeTest) Fatalf(string, ...any) {
 
 var errEnded = errors.New("ended")
 
-// endsTest reports whether wait ends its test.
+// endsTest reports whether wait fails its test.
 func endsTest(wait func(testing.TB)) bool {
 	r := &fakeTest{}
 	func() {
@@ -43,7 +43,7 @@ func TestWaitsEndAtTheLimit(t *testing.T) {
 		for _, wait := range []func(testing.TB){never, silent} {
 			start := time.Now()
 			if !endsTest(wait) || time.Since(start) < Limit || time.Since(start) > Limit+pollMax {
-				t.Errorf("the wait ended after %s, want %s", time.Since(start), Limit)
+				t.Errorf("the wait timed out after %s, want %s", time.Since(start), Limit)
 			}
 		}
 	})

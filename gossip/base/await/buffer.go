@@ -5,7 +5,8 @@ import (
 	"sync"
 )
 
-// Buffer keeps the output of several goroutines, such as a log, while a test waits for a part of it.
+// Buffer collects output, such as a log, from several goroutines while a test waits for something to appear
+// in it.
 type Buffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer

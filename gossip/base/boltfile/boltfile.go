@@ -1,7 +1,7 @@
-// Package boltfile opens bbolt files that flash may have damaged.
+// Package boltfile opens bbolt files that may have been corrupted on disk.
 //
-// On a damaged file, bbolt panics, or reads a mapped page beyond the end of the file, which
-// ends the process. This package returns ErrDamaged instead. Begin with Open.
+// Given a corrupt file, bbolt either panics or reads a mapped page past the end of the file, which kills the
+// process. This package returns [ErrDamaged] instead. Start with [Open].
 package boltfile
 
 import (
@@ -20,10 +20,10 @@ import (
 	"cistern/gossip/base/atomicfile"
 )
 
-// ErrDamaged is returned if a part of the file is missing or changed.
+// ErrDamaged is returned if part of the file is missing or corrupt.
 var ErrDamaged = errors.New("damaged")
 
-// pageBytes is the page size of the file, also on boards whose memory has larger pages.
+// pageBytes is the file's page size, even on boards with larger memory pages.
 const pageBytes = 4096
 
 // bytesMin is the size of an empty file: two meta pages.
@@ -32,13 +32,13 @@ const bytesMin = 2 * pageBytes
 // lockWait is how long Open waits for another process to close the file.
 const lockWait = 2 * time.Second
 
-// Open opens the file at path, or creates it with these buckets. It reads all keys, so
-// that it finds missing pages. bbolt has no checksums of values: the caller has to add them.
+// Open opens the file at path, creating it with the given buckets if necessary. It reads every key in order
+// to detect missing pages. bbolt does not checksum values, so the caller must add its own checksums.
 //
-// The error is ErrDamaged for a damaged file, and names the reason if another process has
-// opened the file.
+// It returns [ErrDamaged] if the file is corrupt or lacks one of the buckets, and a descriptive error if
+// another process has it open. Other errors come from the file system.
 func Open(path string, buckets ...string) (*File, error) {
-	// Sync the folder, or a power cut could remove the new folder or the new file.
+	// Sync the directory, or a power loss could remove the new directory or the new file.
 	dir := filepath.Dir(path)
 	if err := errors.Join(atomicfile.MkdirAll(dir, 0o700), atomicfile.SyncDir(dir)); err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
@@ -48,8 +48,8 @@ func Open(path string, buckets ...string) (*File, error) {
 		if err := create(path, buckets); err != nil {
 			return nil, fmt.Errorf("create %s: %w", path, err)
 		}
-	case err == nil && info.Size() < bytesMin: // bbolt would initialise an empty file again
-		return nil, fmt.Errorf("open %s: it has %d bytes: %w", path, info.Size(), ErrDamaged)
+	case err == nil && info.Size() < bytesMin: // bbolt would reinitialize an empty file
+		return nil, fmt.Errorf("open %s: file is only %d bytes: %w", path, info.Size(), ErrDamaged)
 	}
 	db, err := open(path)
 	if err != nil {
@@ -65,14 +65,15 @@ func Open(path string, buckets ...string) (*File, error) {
 // File is an open bbolt file. Its methods are safe for concurrent use.
 type File struct {
 	db      *bolt.DB
-	writing sync.Mutex  // held during Update and Close. bbolt may never release its own lock
-	broken  atomic.Bool // Update has found damage. bbolt may hold its locks for ever
+	writing sync.Mutex  // held during Update and Close, because bbolt may never release its own lock
+	broken  atomic.Bool // Update found corruption, and bbolt may hold its locks forever
 }
 
-// errBroken is returned by all calls after an Update that found damage.
+// errBroken is returned by all calls after an Update has found corruption.
 var errBroken = fmt.Errorf("closed after an earlier write found damage: %w", ErrDamaged)
 
-// View runs fn in a read-only transaction: see bolt.DB.View.
+// View runs fn in a read-only transaction, like [bolt.DB.View]. It returns [ErrDamaged] if the file is
+// corrupt.
 func (f *File) View(fn func(*bolt.Tx) error) error {
 	if f.broken.Load() {
 		return errBroken
@@ -80,8 +81,9 @@ func (f *File) View(fn func(*bolt.Tx) error) error {
 	return Guard(func() error { return f.db.View(fn) })
 }
 
-// Update runs fn in a transaction: see bolt.DB.Update. After an Update that has found damage,
-// all calls fail, since bbolt may still hold its locks.
+// Update runs fn in a read-write transaction, like [bolt.DB.Update]. It returns [ErrDamaged] if the file is
+// corrupt. All later calls to View and Update then fail with the same error, because bbolt may still hold its
+// locks.
 func (f *File) Update(fn func(*bolt.Tx) error) error {
 	f.writing.Lock()
 	defer f.writing.Unlock()
@@ -95,8 +97,8 @@ func (f *File) Update(fn func(*bolt.Tx) error) error {
 	return err
 }
 
-// Close closes the file. After an Update that has found damage, the file stays open until the
-// process ends.
+// Close closes the file. If an Update has found corruption, Close returns nil and the file stays open until
+// the process exits. Otherwise it returns [ErrDamaged] if bbolt panics, or an error from the file system.
 func (f *File) Close() error {
 	f.writing.Lock()
 	defer f.writing.Unlock()
@@ -116,20 +118,21 @@ func open(path string) (db *bolt.DB, err error) {
 	})
 	switch {
 	case errors.Is(err, bolterrors.ErrTimeout):
-		return nil, errors.New("another process has opened it")
+		return nil, errors.New("another process has it open")
 	case errors.Is(err, bolterrors.ErrInvalid), errors.Is(err, bolterrors.ErrChecksum), errors.Is(err, bolterrors.ErrVersionMismatch):
 		return nil, fmt.Errorf("%w: %w", err, ErrDamaged)
 	}
 	return db, err
 }
 
-// options returns the options for a small file on flash. The free list is stored in the file.
-// Otherwise bbolt would scan for it on a goroutine of its own, where a damaged page ends the process.
+// options returns the options for a small file on flash storage. The freelist is stored in the file.
+// Otherwise bbolt would rebuild it on a separate goroutine, where a corrupt page would kill the process.
 func options() *bolt.Options {
 	return &bolt.Options{Timeout: lockWait, FreelistType: bolt.FreelistMapType, PageSize: pageBytes, InitialMmapSize: 1 << 20}
 }
 
-// create writes the file atomically. A power cut while bbolt initialises a file would leave it incomplete.
+// create writes the file atomically, because a power loss while bbolt initializes a file would leave it
+// incomplete.
 func create(path string, buckets []string) error {
 	return atomicfile.Write(path, func(f *os.File) error {
 		db, err := open(f.Name())
@@ -148,7 +151,7 @@ func create(path string, buckets []string) error {
 	})
 }
 
-// readKeys reads all keys, and so finds missing pages.
+// readKeys reads every key in order to detect missing pages.
 func (f *File) readKeys(buckets []string) error {
 	return f.View(func(tx *bolt.Tx) error {
 		for _, name := range buckets {
@@ -164,7 +167,7 @@ func (f *File) readKeys(buckets []string) error {
 	})
 }
 
-// Guard runs fn, and returns ErrDamaged if bbolt panics or reads an unmapped page.
+// Guard runs fn and returns its error, or [ErrDamaged] if bbolt panics or reads an unmapped page.
 func Guard(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {

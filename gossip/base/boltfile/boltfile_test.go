@@ -43,8 +43,8 @@ func TestOpen(t *testing.T) {
 	}
 }
 
-// The file is truncated while bbolt has mapped it. Reading a missing page must neither end the
-// process nor block later calls.
+// The file is truncated while bbolt has it mapped. Reading a missing page must neither kill the process nor
+// block later calls.
 func TestTruncatedWhileOpen(t *testing.T) {
 	for _, pages := range []int64{2, 3, 4, 6, 10} {
 		t.Run(fmt.Sprint(pages), func(t *testing.T) {

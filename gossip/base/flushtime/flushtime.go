@@ -1,7 +1,7 @@
-// Package flushtime measures how long a card takes to flush, and detects cards that are too slow.
+// Package flushtime measures how long a disk takes to flush, and detects disks that are too slow.
 //
-// A good card takes some milliseconds, and sometimes a few seconds for its garbage collection. A card
-// that takes seconds for each flush delays the whole site.
+// A healthy SD card takes a few milliseconds, and occasionally a few seconds when it collects garbage. A disk
+// that takes seconds for every flush slows down the whole site.
 package flushtime
 
 import (
@@ -11,23 +11,23 @@ import (
 )
 
 const (
-	stallMin    = time.Second      // a flush of this time is a stall
-	stallMemory = 2 * time.Minute  // a card counts as stalling for this time after a stall
-	samples     = 3                // Typical is the median of these last flushes
-	hangMin     = 20 * time.Second // a running flush of this time is the typical one: garbage collection is shorter
-	sampleAge   = 5 * time.Minute  // older flushes don't count
+	stallMin    = time.Second      // a flush that takes this long is a stall
+	stallMemory = 2 * time.Minute  // how long after a stall the disk is still reported as stalling
+	samples     = 3                // Typical is the median of this many recent flushes
+	hangMin     = 20 * time.Second // a flush pending this long counts as typical; garbage collection is shorter
+	sampleAge   = 5 * time.Minute  // older flushes are ignored
 )
 
 // Meter measures the flushes of one file. The zero value is ready to use. Its methods are safe for
 // concurrent use.
 type Meter struct {
 	mu      sync.Mutex
-	running int                    // number of running flushes
-	last    time.Time              // end of the last flush, or start of the first running one
-	took    [samples]time.Duration // the latest first
-	overdue int                    // consecutive calls of Stalls during one stall
-	stalled time.Time              // last stall
-	failed  bool                   // the last flush
+	running int                    // number of flushes in progress
+	last    time.Time              // when the last flush finished, or the first pending one started
+	took    [samples]time.Duration // most recent first
+	overdue int                    // consecutive calls to Stalls during one stall
+	stalled time.Time              // time of the last stall
+	failed  bool                   // the last flush failed
 }
 
 // Measure runs flush and returns its error. An error counts as a stall.
@@ -52,8 +52,9 @@ func (m *Meter) Measure(flush func() error) error {
 	return err
 }
 
-// Stalls reports whether the card stalls, or has stalled or failed in the last two minutes. Call it several times a
-// second. A stall counts after two consecutive calls: after one, the whole process may have been suspended.
+// Stalls reports whether the disk is stalling, or has stalled or failed in the last two minutes. Call it
+// several times a second. A stall must be seen by two consecutive calls, because a single one may only mean
+// that the whole process was suspended.
 func (m *Meter) Stalls() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -68,7 +69,8 @@ func (m *Meter) Stalls() bool {
 	return !m.stalled.IsZero() && time.Since(m.stalled) < stallMemory
 }
 
-// Pending returns how long flushes have been running without one of them ending, or 0 if none runs.
+// Pending returns how long flushes have been in progress without any of them finishing, or 0 if none is in
+// progress.
 func (m *Meter) Pending() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -78,14 +80,14 @@ func (m *Meter) Pending() time.Duration {
 	return time.Since(m.last)
 }
 
-// Fails reports whether the last flush has failed, within the last two minutes.
+// Fails reports whether the most recent flush failed, and did so within the last two minutes.
 func (m *Meter) Fails() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.failed && time.Since(m.stalled) < stallMemory
 }
 
-// Typical returns the duration of a flush in the last minutes, or 0 if there was none.
+// Typical returns the typical duration of a flush over the last few minutes, or 0 if there was none.
 func (m *Meter) Typical() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -97,7 +99,7 @@ func (m *Meter) Typical() time.Duration {
 		return 0
 	}
 	took := slices.Clone(m.took[:])
-	if m.running > 0 && elapsed >= stallMin { // the running flush counts
+	if m.running > 0 && elapsed >= stallMin { // include the flush in progress
 		copy(took[1:], m.took[:])
 		took[0] = elapsed
 	}

@@ -14,7 +14,7 @@ func TestMeter(t *testing.T) {
 		for i, step := range []struct{ takes, typical time.Duration }{
 			{time.Millisecond, 0},
 			{time.Millisecond, time.Millisecond},
-			{15 * time.Second, time.Millisecond}, // a single garbage collection of the card
+			{15 * time.Second, time.Millisecond}, // a one-off garbage collection in the SD card
 			{time.Millisecond, time.Millisecond},
 			{4 * time.Second, 4 * time.Second},
 			{3 * time.Second, 3 * time.Second},
@@ -50,7 +50,8 @@ func TestMeter(t *testing.T) {
 	})
 }
 
-// Stalls reports a stall from its second call during a flush of more than a second, and for two minutes after.
+// Stalls reports a stall from its second call during a flush that has taken over a second, and for two
+// minutes afterward.
 func TestStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var m Meter
@@ -63,7 +64,7 @@ func TestStalls(t *testing.T) {
 			}
 		}
 		flush(3 * time.Second)
-		want("after a flush without a call of Stalls", false)
+		want("after a flush without a call to Stalls", false)
 		go flush(3 * time.Second)
 		time.Sleep(stallMin - 1)
 		want("before the flush has taken a second", false)

@@ -5,14 +5,14 @@ import (
 	"slices"
 )
 
-// Groups collects texts about named things, and groups the names that have the same text. Texts
-// keep their order. The zero value is empty.
+// Groups collects messages about named things and groups the names that share a message. Messages stay in
+// insertion order. The zero value is empty and ready to use.
 type Groups struct {
 	texts []string
 	names map[string][]string // by text
 }
 
-// Add adds a text about name. An empty text is ignored.
+// Add records a message about name. An empty message is ignored.
 func (g *Groups) Add(name, text string) {
 	if text == "" || slices.Contains(g.names[text], name) {
 		return
@@ -26,7 +26,7 @@ func (g *Groups) Add(name, text string) {
 	g.names[text] = append(g.names[text], name)
 }
 
-// All returns each text with its names.
+// All iterates over the messages, each with its names.
 func (g *Groups) All() iter.Seq2[string, []string] {
 	return func(yield func(string, []string) bool) {
 		for _, text := range g.texts {

@@ -1,5 +1,5 @@
-// Package human formats numbers for people: sizes like `df -h`, exact counts, and ages in two units.
-// Groups joins things that have the same message.
+// Package human formats values for people to read: sizes like `df -h`, exact counts, and ages in two units.
+// [Groups] merges things that share a message.
 package human
 
 import (
@@ -11,12 +11,12 @@ import (
 	"time"
 )
 
-// integer is any type that Count and Plural take.
+// integer is the set of types that Count and Plural accept.
 type integer interface {
 	~int | ~int32 | ~int64 | ~uint64
 }
 
-// Count formats n with separated thousands: 1,234,567.
+// Count formats n with thousands separators: 1,234,567.
 func Count[N integer](n N) string {
 	s := fmt.Sprint(n)
 	sign := ""
@@ -29,7 +29,7 @@ func Count[N integer](n N) string {
 	return sign + s
 }
 
-// Plural formats a number of things: 1 record, 2 batches, 3,600 records.
+// Plural formats a count with its noun: 1 record, 2 batches, 3,600 records.
 func Plural[N integer](n N, noun string) string {
 	if n == 1 {
 		return "1 " + noun
@@ -40,7 +40,7 @@ func Plural[N integer](n N, noun string) string {
 	return Count(n) + " " + noun + "s"
 }
 
-// Rate formats a number a second: 0, 3.5, 1,200.
+// Rate formats a per-second rate: 0, 3.5, 1,200.
 func Rate(perSecond float64) string {
 	if perSecond > 0 && perSecond < 10 {
 		return fmt.Sprintf("%.1f", perSecond)
@@ -81,7 +81,7 @@ func Age(d time.Duration) string {
 	return fmt.Sprintf("%dd%dh", hours/24, hours%24)
 }
 
-// Seconds is Age for a number of seconds, and "-" for a negative one.
+// Seconds is like Age but takes seconds. It returns "-" if s is negative.
 func Seconds(s float64) string {
 	if s < 0 {
 		return "-"
@@ -89,10 +89,11 @@ func Seconds(s float64) string {
 	return Age(time.Duration(min(s, 1e9) * float64(time.Second)))
 }
 
-// longestRough is the longest time that Roughly and About give as a number: 10 years, in seconds.
+// longestRough is the longest time that Roughly and About show as a number: 10 years, in seconds.
 const longestRough = 10 * 365 * 24 * 3600
 
-// Roughly formats an estimate in seconds with one rounded unit: 1 minute, 5 hours, 14 months, 10+ years.
+// Roughly formats an estimate, given in seconds, rounded to a single unit: 1 minute, 5 hours, 14 months, 10+
+// years.
 func Roughly(seconds int64) string {
 	const hour, day, year = 3600, 24 * 3600, 365 * 24 * 3600
 	in := func(unit int64, name string) string { return Plural(max(1, (seconds+unit/2)/unit), name) }
@@ -111,7 +112,7 @@ func Roughly(seconds int64) string {
 	return in(60, "minute")
 }
 
-// About is Roughly for a sentence: about 14 months, more than 10 years.
+// About is like Roughly but reads well in a sentence: about 14 months, more than 10 years.
 func About(seconds int64) string {
 	if seconds > longestRough {
 		return "more than 10 years"
@@ -119,7 +120,7 @@ func About(seconds int64) string {
 	return "about " + Roughly(seconds)
 }
 
-// OneLine joins the lines of an error with "; ", and drops repeated ones.
+// OneLine joins the lines of an error message with "; ", dropping duplicates.
 func OneLine(s string) string {
 	var kept []string
 	for line := range strings.Lines(s) {

@@ -1,11 +1,12 @@
-// Package incident makes log messages count for the health summary. It is for events that leave no state behind from which a
-// warning could be derived: a search that failed, a panic that was recovered.
+// Package incident feeds log messages into the health summary. It is meant for events that leave behind no
+// state from which a warning could be derived, such as a failed search or a recovered panic.
 //
-// The code that logs such an event adds the attribute of its kind:
+// Code that logs such an event adds the attribute for its kind:
 //
-//	log.Warn("the search has failed, so messages may be stored twice", incident.Duplicates.Attr(), "error", err)
+//	log.Warn("the search failed, so messages may be stored twice", incident.Duplicates.Attr(), "error", err)
 //
-// A gateway's logger passes all messages to a [Recorder], and its status has a warning for each recent kind.
+// A gateway's logger passes all messages to a [Recorder], and the gateway's status shows a warning for each
+// kind that occurred recently.
 package incident
 
 import (
@@ -19,18 +20,18 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Kind is what an event means for an operator.
+// Kind classifies an event by what it means for an operator.
 type Kind string
 
-// The kinds.
+// The kinds of incidents.
 const (
-	Panic          Kind = "panic"           // a bug that the process has survived
-	DiskDamage     Kind = "disk_damage"     // the data directory lacks something that was written and flushed
+	Panic          Kind = "panic"           // a bug that the process survived
+	DiskDamage     Kind = "disk_damage"     // the data directory is missing something that was written and flushed
 	TornCommit     Kind = "torn_commit"     // the last commit before a crash can't be read
 	Duplicates     Kind = "duplicates"      // records may be stored or drained twice
-	StateLost      Kind = "state_lost"      // sessions, users, retained messages, wills or offsets of groups are missing or old
-	MessagesMissed Kind = "messages_missed" // messages have not reached a subscriber, or this gateway from an external broker
-	TaskFailed     Kind = "task_failed"     // a background task has failed, and no other warning shows that
+	StateLost      Kind = "state_lost"      // sessions, users, retained messages, wills or group offsets are missing or stale
+	MessagesMissed Kind = "messages_missed" // messages did not reach a subscriber, or did not reach this gateway from an external broker
+	TaskFailed     Kind = "task_failed"     // a background task failed, and no other warning reports it
 )
 
 const (
@@ -38,40 +39,41 @@ const (
 	maxTextBytes = 400
 )
 
-// omitted has the attributes that only the log gets. The status is shown to users who may not see the names and topics of
-// devices, and a stack is too long for it.
+// omitted lists the attributes that appear only in the log. The status is shown to users who are not allowed
+// to see device names and topics, and a stack trace is too long for it.
 var omitted = []string{key, "client", "group", "holder", "message", "stack"}
 
-// Attr returns the attribute that marks a message as an incident. The message needs the level Warn or Error.
+// Attr returns the attribute that marks a log message as an incident. The message must be logged at level
+// Warn or Error.
 func (k Kind) Attr() slog.Attr { return slog.String(key, string(k)) }
 
-// Incident sums up the events of one kind since the process started.
+// Incident summarizes the events of one kind since the process started.
 type Incident struct {
 	Kind    Kind    `json:"kind"`
-	Count   int64   `json:"count"`   // of log messages, which may be limited
+	Count   int64   `json:"count"`   // number of log messages, which may be rate-limited
 	Text    string  `json:"text"`    // the last message, with its attributes
-	Seconds float64 `json:"seconds"` // since then
+	Seconds float64 `json:"seconds"` // age of the last message
 
 	at time.Time
 }
 
-// String returns the text, and when and how often it was logged.
+// String returns the text, along with how often and how recently it was logged.
 func (i Incident) String() string {
 	return fmt.Sprintf("%s (%s, last %s ago)", i.Text, human.Plural(i.Count, "time"), human.Seconds(i.Seconds))
 }
 
-// Recorder keeps the incidents of a gateway. The zero value is ready.
+// Recorder tracks a gateway's incidents. The zero value is ready to use.
 type Recorder struct {
 	mu  sync.Mutex
 	all []Incident
 }
 
-// Watch returns a logger that writes to log, and records incidents whatever the level of log.
+// Watch returns a logger that writes to log and also records incidents, regardless of log's level.
 func (r *Recorder) Watch(log *slog.Logger) *slog.Logger {
 	return slog.New(slog.NewMultiHandler(log.Handler(), handler{recorder: r}))
 }
 
-// All returns the incidents, in the order of their first event.
+// All returns the incidents in order of first occurrence.
 func (r *Recorder) All() []Incident {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -82,7 +84,8 @@ func (r *Recorder) All() []Incident {
 	return all
 }
 
-// Restore adds the incidents of an earlier process, unless this one has had their kind. Their age counts from now.
+// Restore adds the incidents of an earlier process, skipping kinds that this process has already seen. Their
+// age restarts at zero.
 func (r *Recorder) Restore(earlier []Incident) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -94,7 +97,7 @@ func (r *Recorder) Restore(earlier []Incident) {
 	}
 }
 
-// Dismiss forgets the incidents of these kinds.
+// Dismiss forgets the incidents of the given kinds.
 func (r *Recorder) Dismiss(kinds ...Kind) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

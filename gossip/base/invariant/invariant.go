@@ -1,7 +1,9 @@
-// Package invariant has the assertions at the seams: rules that one part of the core relies on, and another one keeps.
+// Package invariant defines the assertions at component boundaries: rules that one part of the core relies on
+// and another part must uphold.
 //
-// The part that relies on a rule checks it with data of its own, and calls [Rule.Violated]. In a test that is a panic. In
-// production the gateway goes on: its status counts the violation, and has a warning that asks for a support bundle.
+// The component that relies on a rule checks it against its own data and calls [Rule.Violated] if it does not
+// hold. In a test, that panics. In production the gateway keeps running, and its status counts the violation
+// and shows a warning that asks for a support bundle.
 package invariant
 
 import (
@@ -12,34 +14,34 @@ import (
 	"sync/atomic"
 )
 
-// Rule names an assertion. It is the label of a metric, so it never changes.
+// Rule names an assertion. It is used as a metric label, so it must never change.
 type Rule string
 
 // The rules.
 const (
-	Replicated  Rule = "replicated"   // no confirmation before min_insync replicas report the record synced
-	Freed       Rule = "freed"        // no record is freed as drained above the offset that the centre has confirmed
-	OneProducer Rule = "one_producer" // no record goes to the centre under two producer ids, unless a takeover is in doubt
-	Cursor      Rule = "cursor"       // no cursor is invalid, or behind one that the centre has proven
+	Replicated  Rule = "replicated"   // no acknowledgment before min_insync replicas report the record synced
+	Freed       Rule = "freed"        // no record above the offset that the upstream has acknowledged is freed as drained
+	OneProducer Rule = "one_producer" // no record is sent upstream under two producer IDs, unless a takeover is in doubt
+	Cursor      Rule = "cursor"       // no cursor is invalid, or behind one that was verified against the upstream
 )
 
-// Rules has all rules.
+// Rules lists all rules.
 var Rules = []Rule{Replicated, Freed, OneProducer, Cursor}
 
-// FatalEnv is the environment variable that makes violations panic in a program that a test has started.
+// FatalEnv is the environment variable that makes violations panic in a process started by a test.
 const FatalEnv = "CISTERN_ASSERTIONS_FATAL"
 
-// PanicPrefix begins the text of such a panic.
+// PanicPrefix is the prefix of the panic message for a violation.
 const PanicPrefix = "assertion failed: "
 
-// isFatal is set in tests. The agent must not link package testing, so the program's name has to do.
+// isFatal is true in tests. The agent must not link package testing, so this goes by the name of the binary.
 var isFatal = strings.HasSuffix(os.Args[0], ".test") || os.Getenv(FatalEnv) != ""
 
-// Violations counts the violations of one rule since the process began.
+// Violations counts the violations of one rule since the process started.
 type Violations struct {
 	Rule  Rule   `json:"rule"`
 	Count int64  `json:"count"`
-	First string `json:"first"` // the description of the first one; later ones are often its consequences
+	First string `json:"first"` // description of the first violation; later ones are often its consequences
 }
 
 var (
@@ -48,7 +50,7 @@ var (
 	catcher atomic.Pointer[func(Rule, string)]
 )
 
-// Violated reports that the rule does not hold. The description names the partition and the offsets.
+// Violated reports that the rule does not hold. The description should name the partition and the offsets.
 func (r Rule) Violated(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	if catch := catcher.Load(); catch != nil {
@@ -80,8 +82,8 @@ func All() (all []Violations) {
 	return all
 }
 
-// Catch passes the violations of the whole process to catch, until restore is called. It is for tests that break a rule
-// on purpose, and do not run in parallel with others.
+// Catch redirects all violations in the process to catch until restore is called. It is for tests that break
+// a rule on purpose, which must not run in parallel with other tests.
 func Catch(catch func(r Rule, description string)) (restore func()) {
 	before := catcher.Swap(&catch)
 	return func() { catcher.Store(before) }

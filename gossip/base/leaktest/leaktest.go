@@ -1,5 +1,5 @@
-// Package leaktest fails the tests of a package if they leave a goroutine running. It checks goroutines of
-// Cistern, and of the MQTT client.
+// Package leaktest fails a package's tests if they leak a goroutine. It checks only the goroutines of Cistern
+// and of the MQTT client.
 package leaktest
 
 import (
@@ -12,8 +12,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// Main runs the tests, for use in TestMain. It exits with
-// an error if a goroutine is still running after them.
+// Main runs the tests and exits, with a failure if a goroutine is still running afterward. Call it from
+// TestMain.
 func Main(m *testing.M) {
 	code := m.Run()
 	if stacks := leaked(); code == 0 && stacks != "" {
@@ -23,7 +23,7 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// leaked waits for goroutines to end, and returns the stacks of those that do not.
+// leaked waits for goroutines to exit and returns the stacks of those that do not.
 func leaked() (stacks string) {
 	await.Until(func() bool {
 		stacks = running()
@@ -32,7 +32,7 @@ func leaked() (stacks string) {
 	return stacks
 }
 
-// running returns the stacks of the checked goroutines, without the one that runs the tests.
+// running returns the stacks of the checked goroutines, except the one that runs the tests.
 func running() string {
 	var checked []string
 	buf := make([]byte, 4<<20)

@@ -9,15 +9,15 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 )
 
-// Exposition collects the text of /metrics by metric name. The format wants all values of a metric
-// in one block, but they are added partition by partition.
+// Exposition builds the /metrics response, grouped by metric name. The Prometheus text format requires all
+// samples of a metric to be in one block, but callers add them partition by partition.
 type Exposition struct {
-	names []string          // in the order in which they were first added
-	text  map[string][]byte // the block of each name
+	names []string          // in order of first use
+	text  map[string][]byte // the block for each name
 }
 
-// Add adds a value, which is a number or a bool. labels alternates names and values. A metric
-// whose name ends with _total is a counter, any other a gauge.
+// Add adds a sample, whose value is a number or a bool. labels alternates names and values. A metric is a
+// counter if its name ends in _total, and a gauge otherwise.
 func (e *Exposition) Add(name, help string, value any, labels ...string) {
 	switch v := value.(type) {
 	case bool:
@@ -31,7 +31,7 @@ func (e *Exposition) Add(name, help string, value any, labels ...string) {
 	e.addLine(name, help, name+Labels(labels), value)
 }
 
-// addLine adds a value whose labels are in series already.
+// addLine adds a sample. series is the name with its labels already formatted.
 func (e *Exposition) addLine(name, help, series string, value any) {
 	out, known := e.text[name]
 	if !known {
@@ -56,7 +56,8 @@ func (e *Exposition) Counters(set *metrics.Set) {
 	}
 }
 
-// Write writes the text. w keeps the first error, as a bufio.Writer does.
+// Write writes the exposition to w. It ignores errors, so w must remember the first one, as a bufio.Writer
+// does.
 func (e *Exposition) Write(w io.Writer) {
 	for _, name := range e.names {
 		_, _ = w.Write(e.text[name])

@@ -1,5 +1,5 @@
-// Package metric counts events for the metrics of a gateway. A metrics.Set keeps only names and values;
-// this package also keeps the text that documents each metric.
+// Package metric provides the counters for a gateway's metrics. A metrics.Set holds only names and values, so
+// this package adds the help text of each metric.
 package metric
 
 import (
@@ -10,24 +10,24 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 )
 
-// help has the documentation of all counters by name.
+// help maps counter names to their help text.
 var help sync.Map
 
-// Counter returns the counter of set with that name and labels. text documents the name at /metrics and in
-// docs/metrics.md. labels alternates names and values.
+// Counter returns the counter in set with the given name and labels, creating it if needed. text is the help
+// text shown at /metrics and in docs/metrics.md. labels alternates names and values.
 func Counter(set *metrics.Set, name, text string, labels ...string) *metrics.Counter {
 	help.LoadOrStore(name, text)
 	return set.GetOrCreateCounter(name + Labels(labels))
 }
 
-// Help returns the documentation of a counter.
+// Help returns the help text of a counter.
 func Help(name string) string {
 	text, _ := help.Load(name)
 	s, _ := text.(string)
 	return s
 }
 
-// Labels returns names and values of labels in the format of Prometheus: {stream="mqtt",partition="0"}.
+// Labels formats alternating label names and values in Prometheus syntax: {stream="mqtt",partition="0"}.
 func Labels(labels []string) string {
 	if len(labels) == 0 {
 		return ""

@@ -1,8 +1,8 @@
-// Package porttest reserves ports for tests. Begin with Reserve.
+// Package porttest reserves ports for tests. Start with [Reserve].
 //
-// A test could listen on port 0, close the listener, and use the port later. But meanwhile the kernel may give
-// the port to another listener or connection. Ports of this package are below the kernel's range, and no other
-// test on the machine gets them until the test ends.
+// A test could listen on port 0, close the listener and use the port later, but in the meantime the kernel
+// may give that port to another listener or connection. This package hands out ports below the kernel's
+// ephemeral range, and no other test on the host gets the same port until the test ends.
 package porttest
 
 import (
@@ -17,22 +17,22 @@ import (
 	"testing"
 )
 
-// The ports of this package are lowest to highest-1. If the kernel's range begins below highest, they end there,
-// unless fewer than countMin would be left.
+// Ports are taken from lowest to highest-1. If the kernel's ephemeral range starts below highest, they stop
+// there instead, unless that would leave fewer than countMin.
 const (
 	lowest   = 12000
 	highest  = 30000
 	countMin = 1000
 )
 
-// Reserve returns a loopback address whose port is reserved until the test ends. The port is free for TCP and UDP, on
-// all addresses of the machine.
+// Reserve returns a loopback address whose port is reserved until the test ends. The port is free for both
+// TCP and UDP, on all of the host's addresses.
 func Reserve(t testing.TB) string {
 	t.Helper()
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(Number(t)))
 }
 
-// Number is Reserve, but returns only the port.
+// Number is like Reserve but returns only the port.
 func Number(t testing.TB) int {
 	t.Helper()
 	port, release, err := Claim()
@@ -43,9 +43,10 @@ func Number(t testing.TB) int {
 	return port
 }
 
-// Claim is Number for callers without a *testing.T. The port is reserved until they call release.
+// Claim is like Number for callers without a *testing.T. The port is reserved until release is called. It
+// returns an error if no port is free.
 func Claim() (port int, release func(), err error) {
-	if runtime.GOOS != "linux" { // no abstract Unix sockets: see claim
+	if runtime.GOOS != "linux" { // no abstract Unix sockets; see claim
 		return free(0)
 	}
 	below := kernelsFirst()
@@ -62,14 +63,14 @@ func Claim() (port int, release func(), err error) {
 	return 0, nil, fmt.Errorf("none of the ports %d to %d is free: %w", lowest, lowest+n-1, err)
 }
 
-// claim reserves a port among the users of this package. It listens on an abstract Unix socket, which the kernel
-// closes when the process ends.
+// claim reserves a port among all users of this package. It does so by listening on an abstract Unix socket,
+// which the kernel closes when the process exits.
 func claim(port int) (int, func(), error) {
 	name, err := net.Listen("unix", fmt.Sprintf("@cistern-port-%d", port))
 	if err != nil {
 		return 0, nil, err
 	}
-	// A child process that is forked at this moment would inherit the port until it calls exec.
+	// A child process forked at this moment would inherit the port until it calls exec.
 	syscall.ForkLock.RLock()
 	_, _, err = free(port)
 	syscall.ForkLock.RUnlock()
@@ -80,7 +81,7 @@ func claim(port int) (int, func(), error) {
 	return port, func() { name.Close() }, nil
 }
 
-// free binds a port and closes it again. For port 0, the kernel chooses one.
+// free checks that a port is free by binding and closing it. For port 0, the kernel chooses one.
 func free(port int) (int, func(), error) {
 	tcp, err := net.Listen("tcp", fmt.Sprint(":", port))
 	if err != nil {
@@ -94,7 +95,7 @@ func free(port int) (int, func(), error) {
 	return port, func() {}, errors.Join(err, tcp.Close())
 }
 
-// kernelsFirst returns the first port of the kernel's range for port 0.
+// kernelsFirst returns the first port of the kernel's ephemeral range.
 func kernelsFirst() (first int) {
 	b, err := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range")
 	if err == nil {

@@ -8,13 +8,13 @@ import (
 
 func TestReserve(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("a claim needs Linux")
+		t.Skip("claiming a port requires Linux")
 	}
 	given := map[string]bool{}
 	for range 50 {
 		addr := Reserve(t)
 		if given[addr] {
-			t.Fatalf("%s was given twice", addr)
+			t.Fatalf("%s was handed out twice", addr)
 		}
 		given[addr] = true
 	}
@@ -29,17 +29,17 @@ func TestReserve(t *testing.T) {
 
 func TestClaimedPortIsNotGivenAgain(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("a claim needs Linux")
+		t.Skip("claiming a port requires Linux")
 	}
 	port, release, err := Claim()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, _, err := claim(port); err == nil {
-		t.Errorf("port %d was given twice", port)
+		t.Errorf("port %d was handed out twice", port)
 	}
 	release()
-	// Another process may have just claimed it, but hardly three times.
+	// Another process may have just claimed it, but is unlikely to do so three times in a row.
 	for try := 1; ; try++ {
 		if _, release, err = claim(port); err == nil {
 			release()
@@ -57,7 +57,7 @@ func TestClaimedPortIsNotGivenAgain(t *testing.T) {
 
 func TestBoundPortIsNotGiven(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("a claim needs Linux")
+		t.Skip("claiming a port requires Linux")
 	}
 	udp, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {

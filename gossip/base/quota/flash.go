@@ -14,49 +14,52 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Flash shares the room for the backlog. A confirmed record can't give way, so Flash refuses before the limit is reached:
+// Flash shares the disk space for the backlog among clients. An acknowledged record can't be evicted, so
+// [Flash] starts rejecting records before the disk is full:
 //
-//   - When less than half of the room is free, it counts how much each holder and each client takes.
-//   - When less than an eighth is free, it refuses each client that has taken more than is free.
-//   - When less than an eleventh is free, it does so for a holder's clients whose ids begin with the same word.
-//   - When less than a sixteenth is free, it refuses each holder that has taken more than is free.
+//   - With less than 1/2 of the space free, it tracks how much each principal and each client uses.
+//   - With less than 1/8 free, it rejects any client that has used more than is still free.
+//   - With less than 1/11 free, it does the same for each group of a principal's clients whose IDs start with
+//     the same word.
+//   - With less than 1/16 free, it does the same for each principal.
 //
-// So a greedy client leaves room for the others, also for those of its own holder. The next greedy one, or the same after a
-// restart, gets half of that. A nil Flash refuses nothing.
+// A greedy client therefore leaves space for the others, including those of its own principal. The next
+// greedy client, or the same one after a restart, gets half of what is left. A nil [Flash] rejects nothing.
 type Flash struct {
 	max    int64
 	report func(Shortage)
 
-	due        chan struct{} // has a value when Run has to measure
+	due        chan struct{} // signaled when Run should measure
 	isCounting atomic.Bool
 	isLow      atomic.Bool
-	unmeasured atomic.Int64 // bytes that were taken since the last measurement began
+	unmeasured atomic.Int64 // bytes accepted since the last measurement began
 
 	mu         sync.Mutex
-	room       int64 // at the last measurement, at most half of max
+	room       int64 // free bytes at the last measurement, capped at half of max
 	measuredAt time.Time
 	refusedAt  time.Time
 	accounts   map[accountKey]*account
 }
 
-// accountKey names a client, the clients whose ids begin with a word, or a whole holder.
+// accountKey identifies a client, a group of clients whose IDs start with the same word, or a whole
+// principal.
 type accountKey struct {
 	holder Holder
 	name   string
-	part   int64 // the account may be refused when less than 1/part is free
+	part   int64 // the account may be rejected when less than 1/part of the space is free
 }
 
-// keysOf returns the accounts of a client, its own first.
+// keysOf returns the accounts that a client is charged to, starting with its own.
 func keysOf(h Holder, client string) [3]accountKey {
 	word := client[:len(client)-len(strings.TrimLeftFunc(client, unicode.IsLetter))]
 	return [...]accountKey{{h, client, clientPart}, {h, word, wordPart}, {h, "", holderPart}}
 }
 
-// account has the bytes that were taken for an accountKey.
+// account holds the bytes charged to an accountKey.
 type account struct {
-	stored  float64 // its part of the room that was used up
-	pending float64 // taken, and not in stored yet
-	recent  float64 // taken in the last moments, so perhaps not on flash yet
+	stored  float64 // its part of the used space
+	pending float64 // accepted, but not yet included in stored
+	recent  float64 // accepted very recently, so possibly not on disk yet
 }
 
 const (
@@ -66,24 +69,26 @@ const (
 	wordPart    = 11
 	holderPart  = 16
 
-	measureInterval = time.Second // while Flash counts
-	measuredPart    = 256         // the room is also measured after this part of max was taken
+	measureInterval = time.Second // while usage is being tracked
+	measuredPart    = 256         // also measure after 1/measuredPart of max has been accepted
 	accountsMax     = 1 << 14
 	fullFor         = time.Minute // see IsFull
 
-	// Records take more or less room than their size, by padding and compression. So each measurement divides the used room
-	// among the pending bytes. Other gateways use room, too: that is why a byte counts as paddingMax at most.
+	// Padding and compression make records use more or less space than their size, so each measurement
+	// divides the newly used space among the pending bytes. Other gateways use space too, so one byte is
+	// charged as at most paddingMax.
 	paddingMax = 4
-	// halfLife is the time after which half of the recent and pending bytes count as stored, or as drained.
+	// halfLife is the time after which half of the recent and pending bytes are assumed to be stored or
+	// drained.
 	halfLife = time.Second
 )
 
-// NewFlash returns a Flash for max bytes. report must not block.
+// NewFlash returns a [Flash] that shares max bytes. report must not block.
 func NewFlash(max int64, report func(Shortage)) *Flash {
 	return &Flash{max: max, report: report, due: make(chan struct{}, 1), room: max / countedPart, accounts: map[accountKey]*account{}}
 }
 
-// Reserve returns the free bytes below which Flash may begin to reject records.
+// Reserve returns the number of free bytes below which records may be rejected.
 func (f *Flash) Reserve() int64 {
 	if f == nil {
 		return 0
@@ -91,7 +96,7 @@ func (f *Flash) Reserve() int64 {
 	return f.max / clientPart
 }
 
-// Take counts a record or a batch of a client. It returns false if it has to be refused for now.
+// Take charges a record or batch to a client. It returns false if the write must be rejected for now.
 func (f *Flash) Take(h Holder, client string, size int) bool {
 	if f == nil {
 		return true
@@ -111,7 +116,7 @@ func (f *Flash) Take(h Holder, client string, size int) bool {
 	if f.reject(keys) {
 		return false
 	}
-	isBurst := false // the burst of one client stops that client, not all of its holder
+	isBurst := false // one client's burst throttles that client, not its whole principal
 	for _, k := range keys {
 		a := f.accounts[k]
 		if a == nil {
@@ -127,11 +132,11 @@ func (f *Flash) Take(h Holder, client string, size int) bool {
 	return true
 }
 
-// IsLow reports whether less than a quarter of the room is free. It never waits.
+// IsLow reports whether less than a quarter of the space is free. It never blocks.
 func (f *Flash) IsLow() bool { return f != nil && f.isLow.Load() }
 
-// Rejects reports whether Take would return false for a client. If so, it reports the shortage as Take does, since a client
-// that waits for room sends nothing.
+// Rejects reports whether Take would return false for a client. If so, it reports the shortage as Take does,
+// because a client that is waiting for space sends nothing.
 func (f *Flash) Rejects(h Holder, client string) bool {
 	if f == nil || !f.isCounting.Load() {
 		return false
@@ -141,24 +146,26 @@ func (f *Flash) Rejects(h Holder, client string) bool {
 	return f.reject(keysOf(h, client))
 }
 
-// reject reports whether one of a client's accounts is rejected, and reports the shortage if so. mu is held.
+// reject reports whether any of a client's accounts is over quota, and reports the shortage if so. f.mu must
+// be held.
 func (f *Flash) reject(keys [3]accountKey) bool {
 	k, isRefused := f.refuses(keys)
 	if isRefused {
 		f.refusedAt = time.Now()
-		f.report(Shortage{"records on flash, which is nearly full", k.holder, k.name})
+		f.report(Shortage{"records on a nearly full disk", k.holder, k.name})
 	}
 	return isRefused
 }
 
-// refuses reports whether one of a client's accounts is refused, and returns the widest one. mu is held.
+// refuses reports whether any of a client's accounts is over quota, and returns the broadest such account.
+// f.mu must be held.
 func (f *Flash) refuses(keys [3]accountKey) (k accountKey, isRefused bool) {
 	for _, k := range slices.Backward(keys[:]) {
 		a := f.accounts[k]
 		if a == nil {
 			continue
 		}
-		free := float64(f.room) - min(a.recent, float64(f.max/4)) // the limit is for records that shrink much
+		free := float64(f.room) - min(a.recent, float64(f.max/4)) // the cap is for records that compress very well
 		if free < float64(f.max/k.part) && a.stored+a.pending > free {
 			return k, true
 		}
@@ -166,7 +173,8 @@ func (f *Flash) refuses(keys [3]accountKey) (k accountKey, isRefused bool) {
 	return k, false
 }
 
-// IsFull reports whether Flash refuses records, and knows no client whose records it would take.
+// IsFull reports whether records are being rejected and there is no known client whose records would be
+// accepted.
 func (f *Flash) IsFull() bool {
 	if f == nil {
 		return false
@@ -181,11 +189,12 @@ func (f *Flash) IsFull() bool {
 	return f.room < f.max/clientPart && time.Since(f.refusedAt) < fullFor
 }
 
-// Measure makes Run measure the room. Take calls it, too. The owner calls it every few seconds, since the room also changes
-// without Take.
+// Measure asks Run to measure the free space. Take calls it as needed, but the owner must also call it every
+// few seconds, because free space changes for other reasons too.
 func (f *Flash) Measure() { retry.Wake(f.due) }
 
-// Run measures the room until ctx ends. room returns the free bytes, or any number above atMost. It may take long.
+// Run measures the free space on demand until ctx is canceled, and then returns nil. The callback returns the
+// number of free bytes, or any larger number if that exceeds atMost. It may be slow.
 func (f *Flash) Run(ctx context.Context, room func(ctx context.Context, atMost int64) int64) error {
 	for {
 		select {
@@ -198,7 +207,8 @@ func (f *Flash) Run(ctx context.Context, room func(ctx context.Context, atMost i
 	}
 }
 
-// update charges the room that was used since the last measurement to the accounts, or credits the room that was freed.
+// update charges the accounts for the space used since the last measurement, or credits them for the space
+// freed.
 func (f *Flash) update(room int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -215,8 +225,8 @@ func (f *Flash) update(room int64) {
 			pending += a.pending
 		}
 	}
-	used := min(float64(max(0, before-room))/pending, paddingMax)         // for each pending byte
-	kept := min(1, float64(counted-room)/float64(max(1, counted-before))) // of each stored byte
+	used := min(float64(max(0, before-room))/pending, paddingMax)         // space used per pending byte
+	kept := min(1, float64(counted-room)/float64(max(1, counted-before))) // fraction of the stored bytes that remains
 	decay := math.Exp2(-since.Seconds() / halfLife.Seconds())
 	for _, a := range f.accounts {
 		a.stored = a.stored*kept + a.pending*used
@@ -224,7 +234,7 @@ func (f *Flash) update(room int64) {
 		a.recent *= decay
 	}
 	if len(f.accounts) > accountsMax {
-		small := 6 * (float64(counted-room) + pending) / accountsMax // half of accountsMax are larger at most
+		small := 6 * (float64(counted-room) + pending) / accountsMax // at most half of accountsMax accounts can be larger
 		maps.DeleteFunc(f.accounts, func(_ accountKey, a *account) bool { return a.stored+a.pending < small })
 	}
 }

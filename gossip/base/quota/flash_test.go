@@ -10,10 +10,10 @@ import (
 
 const cardBytes = 64 << 20
 
-// card is the flash behind a Flash. Records reach it after commitTime.
+// card simulates the disk behind a [Flash]. Records reach it after commitTime.
 type card struct {
 	*Flash
-	used chan int64 // has one value
+	used chan int64 // always holds one value
 	last Shortage
 }
 
@@ -29,14 +29,14 @@ func onCard(t *testing.T, f func(*testing.T, *card)) {
 	})
 }
 
-// add changes the used bytes, and returns the free ones.
+// add adjusts the used bytes and returns the free bytes.
 func (c *card) add(bytes int64) int64 {
 	used := min(cardBytes, max(0, <-c.used+bytes))
 	c.used <- used
 	return cardBytes - used
 }
 
-// write offers a record that takes stored bytes on the card.
+// write offers a record that occupies stored bytes on disk.
 func (c *card) write(user, client string, size int, stored int64) bool {
 	ok := c.Take(Holder{User: user}, client, size)
 	if ok {
@@ -45,7 +45,7 @@ func (c *card) write(user, client string, size int, stored int64) bool {
 	return ok
 }
 
-// One client writes all that it can, for a minute. 50 devices write beside it, and none is refused.
+// One client writes as fast as it can for a minute. None of the 50 devices writing alongside it is rejected.
 func TestGreedyClientLeavesFlash(t *testing.T) {
 	sameID, newID := func(int) string { return "greedy" }, func(n int) string { return fmt.Sprint("greedy-", n) }
 	for name, test := range map[string]struct {
@@ -55,32 +55,32 @@ func TestGreedyClientLeavesFlash(t *testing.T) {
 		stored int64
 		pause  time.Duration
 	}{
-		"large records":          {"mallory", sameID, 890_000, 890_000, 5 * time.Millisecond},
-		"the same user":          {"alice", sameID, 890_000, 890_000, 5 * time.Millisecond},
-		"ever new client ids":    {"mallory", newID, 20_000, 20_000, time.Millisecond},
-		"the same user, new ids": {"alice", newID, 200_000, 200_000, 10 * time.Millisecond},
-		"a page each":            {"mallory", sameID, 200, 4096, time.Millisecond},
-		"compressed":             {"mallory", sameID, 890_000, 200_000, 5 * time.Millisecond},
+		"large records":             {"mallory", sameID, 890_000, 890_000, 5 * time.Millisecond},
+		"the same user":             {"alice", sameID, 890_000, 890_000, 5 * time.Millisecond},
+		"a new client ID each time": {"mallory", newID, 20_000, 20_000, time.Millisecond},
+		"the same user, new IDs":    {"alice", newID, 200_000, 200_000, 10 * time.Millisecond},
+		"a page each":               {"mallory", sameID, 200, 4096, time.Millisecond},
+		"compressed":                {"mallory", sameID, 890_000, 200_000, 5 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onCard(t, func(t *testing.T, c *card) {
 				for n := range int(time.Minute / test.pause) {
 					c.write(test.user, test.client(n), test.size, test.stored)
 					if n%20 == 0 && !c.write("alice", fmt.Sprint("device-", n/20%50), 1000, 100) {
-						t.Fatalf("a device is refused, with %d free bytes: %+v", c.add(0), c.last)
+						t.Fatalf("a device was rejected, with %d free bytes: %+v", c.add(0), c.last)
 					}
 					time.Sleep(test.pause)
 					synctest.Wait()
 				}
 				if free := c.add(0); free < cardBytes/50 || free > cardBytes/7 || c.last.Holder.User != test.user || c.IsFull() {
-					t.Errorf("%d %% are free, reported is %+v, full: %v; want 2 to 14 %%, %s, false", 100*free/cardBytes, c.last, c.IsFull(), test.user)
+					t.Errorf("%d %% free, reported %+v, full: %v; want 2 to 14 %%, %s, false", 100*free/cardBytes, c.last, c.IsFull(), test.user)
 				}
 			})
 		})
 	}
 }
 
-// The devices of the only user fill nearly all of the card. They go on when records are drained.
+// The devices of the only user fill nearly the whole disk. They can write again once records are drained.
 func TestOneHolderFillsFlash(t *testing.T) {
 	onCard(t, func(t *testing.T, c *card) {
 		for n := range 10_000 {
@@ -95,17 +95,17 @@ func TestOneHolderFillsFlash(t *testing.T) {
 		c.Measure()
 		synctest.Wait()
 		if !c.write("all", "device-1", 10_000, 10_000) || c.IsFull() {
-			t.Error("the card is still full after a segment was freed")
+			t.Error("the disk is still full after a segment was freed")
 		}
 	})
 }
 
-// A client at another gateway fills the card. That is not charged to the devices here.
+// A client of another gateway fills the disk. That is not charged to this gateway's devices.
 func TestFlashFilledByAnotherGateway(t *testing.T) {
 	onCard(t, func(t *testing.T, c *card) {
 		for c.add(500_000) > cardBytes/20 {
 			if !c.write("alice", "device", 1000, 1000) {
-				t.Fatalf("the device is refused, with %d free bytes", c.add(0))
+				t.Fatalf("the device was rejected, with %d free bytes", c.add(0))
 			}
 			c.Measure()
 			time.Sleep(time.Second)

@@ -8,25 +8,26 @@ import (
 	"time"
 )
 
-// patience is how long a use may keep another holder waiting.
+// patience is how long a lease may keep another principal waiting.
 const patience = 250 * time.Millisecond
 
-// Pool is a shared thing for which clients wait, and which they give back soon: memory of requests, turns on a processor.
-// The holder that has the least gets the next room, and equal holders take turns. So a holder's long queue delays only itself.
-// If it keeps the others waiting all the same, the uses of the holder with the most end.
+// Pool is a shared resource that clients wait for and return quickly, such as request memory or CPU slots.
+// The principal that holds the least is served next, and ties take turns, so a principal with a long queue
+// delays only itself. If the others are still kept waiting, the leases of the principal that holds the most
+// are evicted.
 type Pool struct {
 	limit Limit
 	stall time.Duration
 
 	mu      sync.Mutex
 	used    int64
-	grants  int64 // so far
+	grants  int64 // number of grants so far
 	held    map[*Use]struct{}
-	holders map[Holder]*poolAccount // those with uses, held or waiting
+	holders map[Holder]*poolAccount // principals with held or waiting leases
 	waiting map[*poolAccount]struct{}
 }
 
-// poolAccount is a holder's part of a Pool.
+// poolAccount tracks one principal's usage of a Pool.
 type poolAccount struct {
 	uses      int // held and waiting
 	size      int64
@@ -34,27 +35,29 @@ type poolAccount struct {
 	waiting   []*Use
 }
 
-// Use is a part of a Pool. The pool's mutex guards it.
+// Use is a lease on part of a Pool. It is guarded by the pool's mutex.
 type Use struct {
 	pool    *Pool
 	holder  Holder
 	size    int64
-	end     func()        // nil if it can't be ended
+	end     func()        // nil if it can't be evicted
 	granted chan struct{} // nil if it never had to wait
-	isEnded bool          // end was called, and Release will be
+	isEnded bool          // it was evicted, and Release will follow
 
 	since, progress time.Time
 }
 
-// NewPool returns a pool of size units. thing and report are as in Limit. A use without progress for stall ends also for its
-// own holder. If stall is 0, no use ever ends.
+// NewPool returns a pool of size units. The name of the resource and the report function are as in [Limit]. A
+// lease that makes no progress for stall may be evicted even in favor of its own principal. If stall is 0,
+// waiting never evicts a lease.
 func NewPool(thing string, size int64, stall time.Duration, report func(Shortage)) *Pool {
 	return &Pool{limit: Limit{Thing: thing, Max: size, Waits: true, Report: report}, stall: stall,
 		held: map[*Use]struct{}{}, holders: map[Holder]*poolAccount{}, waiting: map[*poolAccount]struct{}{}}
 }
 
-// Acquire waits for room, and fails only if ctx ends. An empty pool has room for any size. end has to cause the Release of
-// the use, and must not block. It may be nil.
+// Acquire waits until size units are available and returns a lease on them. An empty pool accepts any size.
+// The callback is called to evict the lease: it must cause Release to be called, must not block, and may be
+// nil. The only error is ctx.Err().
 func (p *Pool) Acquire(ctx context.Context, h Holder, size int64, end func()) (*Use, error) {
 	u := &Use{pool: p, holder: h, size: size, end: end}
 	if p.add(u) {
@@ -77,14 +80,14 @@ func (p *Pool) Acquire(ctx context.Context, h Holder, size int64, end func()) (*
 	}
 }
 
-// Used returns the size of all uses.
+// Used returns the total size of all held leases.
 func (p *Pool) Used() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.used
 }
 
-// add grants a use and returns true, or puts it into its holder's queue.
+// add grants a lease and returns true, or else appends it to its principal's queue.
 func (p *Pool) add(u *Use) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -114,7 +117,7 @@ func (p *Pool) grant(a *poolAccount, u *Use) {
 	u.progress = u.since
 }
 
-// grantWaiting grants uses until the next one does not fit.
+// grantWaiting grants waiting leases until the next one does not fit.
 func (p *Pool) grantWaiting() {
 	for len(p.waiting) > 0 {
 		var next *poolAccount
@@ -140,18 +143,20 @@ func (p *Pool) dequeue(a *poolAccount, i int) {
 	}
 }
 
-// makeRoom ends uses of the holder with the most, the oldest first, if wanted is the first in its holder's queue.
+// makeRoom evicts leases of the principal that holds the most, oldest first. It does nothing unless wanted is
+// at the head of its principal's queue.
 func (p *Pool) makeRoom(wanted *Use) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if queue := p.holders[wanted.holder].waiting; len(queue) == 0 || queue[0] != wanted {
 		return
 	}
-	p.limit.Spare = max(0, p.used-p.limit.Max) // uses have grown beyond the limit
+	p.limit.Spare = max(0, p.used-p.limit.Max) // leases may have grown beyond the limit
 	for hasEnded := true; hasEnded; {
 		hasEnded = false
 		mayEnd := func(u *Use) bool {
-			// A holder keeps its only use while that makes progress. Otherwise a large, slow request might never be done.
+			// A principal keeps its only lease as long as that makes progress. Otherwise a large, slow
+			// request might never finish.
 			isOneOfMany := u.holder != wanted.holder && p.holders[u.holder].size > u.size
 			return time.Since(u.progress) >= p.stall || isOneOfMany && time.Since(u.since) >= patience
 		}
@@ -159,7 +164,8 @@ func (p *Pool) makeRoom(wanted *Use) {
 	}
 }
 
-// claims returns the uses that are held and not ended. Those that may end rank above a new claim, and set hasEnded.
+// claims returns the leases that are held and not yet evicted. Those that may be evicted rank above a new
+// claim, and evicting one sets *hasEnded.
 func (p *Pool) claims(mayEnd func(*Use) bool, hasEnded *bool) iter.Seq[Claim] {
 	var claims []Claim
 	for u := range p.held {
@@ -178,7 +184,8 @@ func (p *Pool) claims(mayEnd func(*Use) bool, hasEnded *bool) iter.Seq[Claim] {
 	return slices.Values(claims)
 }
 
-// Trim ends uses of the holder with the most at once, if Resize has brought the pool above twice its size.
+// Trim immediately evicts leases of the principal that holds the most, if Resize has grown the pool to more
+// than twice its size.
 func (p *Pool) Trim() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -187,21 +194,21 @@ func (p *Pool) Trim() {
 	}
 }
 
-// Touch notes that the use makes progress.
+// Touch records that the lease is making progress.
 func (u *Use) Touch() {
 	u.pool.mu.Lock()
 	defer u.pool.mu.Unlock()
 	u.progress = time.Now()
 }
 
-// Keep notes that the use can no longer be ended.
+// Keep exempts the lease from eviction.
 func (u *Use) Keep() {
 	u.pool.mu.Lock()
 	defer u.pool.mu.Unlock()
 	u.end = nil
 }
 
-// Resize changes the size of a use that is not released. It does not wait, so the pool may exceed its size.
+// Resize changes the size of a held lease. It does not wait, so the pool may exceed its size.
 func (u *Use) Resize(size int64) {
 	p := u.pool
 	p.mu.Lock()
@@ -214,7 +221,7 @@ func (u *Use) Resize(size int64) {
 	}
 }
 
-// Release gives the use back. It is called once. It does nothing if u is nil.
+// Release returns the lease to the pool. It must be called exactly once, and does nothing if u is nil.
 func (u *Use) Release() {
 	if u == nil {
 		return

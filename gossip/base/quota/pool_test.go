@@ -9,21 +9,22 @@ import (
 	"time"
 )
 
-// One holder has hundreds of uses that wait. The others wait for one of its uses at most, and none of theirs ends.
+// One principal has hundreds of waiting leases. The others wait for at most one of them, and are never
+// evicted.
 func TestPoolBesideGreedyHolder(t *testing.T) {
 	for name, c := range map[string]struct {
 		size                 int64
 		stall, keep, waitMax time.Duration
 	}{
-		"one slot":          {1, 0, time.Millisecond, time.Millisecond},
-		"memory, kept long": {16, time.Minute, time.Hour, patience},
+		"one slot":                     {1, 0, time.Millisecond, time.Millisecond},
+		"memory, held for a long time": {16, time.Minute, time.Hour, patience},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				greedy := Holder{User: "greedy"}
 				p := NewPool("things", c.size, c.stall, func(s Shortage) {
 					if s.Holder != greedy {
-						t.Errorf("%v has given way", s.Holder)
+						t.Errorf("%v was evicted", s.Holder)
 					}
 				})
 				all, stop := context.WithCancel(t.Context())
@@ -34,23 +35,23 @@ func TestPoolBesideGreedyHolder(t *testing.T) {
 				synctest.Wait()
 				for i := range 50 {
 					began := time.Now()
-					u, _ := p.Acquire(all, Holder{User: fmt.Sprint(i)}, 1, func() { t.Errorf("the use of holder %d has ended", i) })
+					u, _ := p.Acquire(all, Holder{User: fmt.Sprint(i)}, 1, func() { t.Errorf("the lease of principal %d was evicted", i) })
 					if d := time.Since(began); d > c.waitMax || p.Used() > c.size {
-						t.Errorf("holder %d waited for %s, and %d are used; want at most %s and %d", i, d, p.Used(), c.waitMax, c.size)
+						t.Errorf("principal %d waited %s, with %d in use; want at most %s and %d", i, d, p.Used(), c.waitMax, c.size)
 					}
 					time.Sleep(2 * patience) // a slow link
 					u.Release()
 				}
 				stop()
 				if running.Wait(); p.Used() != 0 || len(p.holders) != 0 {
-					t.Errorf("%d are used by %d holders, want none", p.Used(), len(p.holders))
+					t.Errorf("%d in use by %d principals, want none", p.Used(), len(p.holders))
 				}
 			})
 		})
 	}
 }
 
-// keep has one unit of a pool for d, unless it is ended.
+// keep holds one unit of a pool for d, unless it is evicted first.
 func keep(ctx context.Context, p *Pool, h Holder, d time.Duration) {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
@@ -62,11 +63,12 @@ func keep(ctx context.Context, p *Pool, h Holder, d time.Duration) {
 	}
 }
 
-// A holder's only use does not end while it makes progress, neither for the same holder nor for another.
+// A principal's only lease is not evicted while it makes progress, whether the waiter is the same principal
+// or another.
 func TestPoolKeepsUseWithProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, h := NewPool("things", 2, time.Second, nil), Holder{User: "a"}
-		u, _ := p.Acquire(t.Context(), h, 2, func() { t.Error("the use has ended") })
+		u, _ := p.Acquire(t.Context(), h, 2, func() { t.Error("the lease was evicted") })
 		go keep(t.Context(), p, h, 0)
 		go keep(t.Context(), p, Holder{User: "b"}, 0)
 		for range 10 {

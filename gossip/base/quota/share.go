@@ -1,13 +1,15 @@
-// Package quota decides which client gives way when something that all clients use is at its limit: connections,
-// memory, entries of a table, flash. [Limit] is the main type. [Pool] is for things that clients wait for, and [Flash] for
-// records, which can't be taken back. docs/limits.md lists the limits that users meet.
+// Package quota decides which client is throttled or evicted when a shared resource reaches its limit:
+// connections, memory, table entries or disk space. [Limit] is the main type. [Pool] is for resources that
+// clients wait for, and [Flash] is for records, which can't be evicted. docs/limits.md lists the limits that
+// users can run into.
 //
-// Each use is a [Claim] of a [Holder]. Below the limit nobody is counted. At the limit the holder with the most gives way:
-// its new claim is refused, or some of its claims end. All other holders notice nothing.
+// Each use of a resource is a [Claim] by a [Holder]. Below the limit there is no per-principal accounting. At
+// the limit, the principal that uses the most pays: either its new claim is rejected or some of its claims
+// are evicted. Other principals are unaffected.
 //
-// Many devices may have one user, or one address. So the choice continues inside the holder: if the claims whose names
-// begin alike have more than half of it, they give way first. A program with ever new topics or client ids mostly has such
-// a prefix.
+// Many devices may share one user or one address, so the selection continues within the principal. If claims
+// with a common name prefix make up more than half of its usage, they are evicted first. An application that
+// keeps generating new topics or client IDs usually has such a prefix.
 package quota
 
 import (
@@ -20,14 +22,15 @@ import (
 	"time"
 )
 
-// Holder is the user of a client, or its address if it has no user. The zero Holder stands for all unknown ones.
+// Holder is the identity that a client's usage is charged to: its user, or its address if it has no user. The
+// zero value stands for all unknown clients.
 type Holder struct {
 	User    string `msgpack:"u,omitempty"`
 	Address string `msgpack:"a,omitempty"`
 }
 
-// HolderOf returns the holder of a client. user is "" unless a password or a certificate has proven it: otherwise a client
-// could be ever new holders.
+// HolderOf returns the principal for a client. user must be "" unless it was authenticated by a password or a
+// certificate. Otherwise a client could pose as any number of principals.
 func HolderOf(user string, from netip.Addr) Holder {
 	if user != "" || !from.IsValid() {
 		return Holder{User: user}
@@ -35,8 +38,8 @@ func HolderOf(user string, from netip.Addr) Holder {
 	return Holder{Address: Network(from).String()}
 }
 
-// Network returns the address for which a client is counted. In IPv6 it is the /64 network, since each customer of a
-// provider has one.
+// Network returns the address under which a client is counted. For IPv6 that is the /64 network, since an ISP
+// gives each customer a whole one.
 func Network(a netip.Addr) netip.Addr {
 	a = a.Unmap()
 	if a.Is6() {
@@ -47,23 +50,23 @@ func Network(a netip.Addr) netip.Addr {
 	return a
 }
 
-// Claim is one use of a shared thing.
+// Claim is one use of a shared resource.
 type Claim struct {
 	Holder Holder
-	Name   string // a topic, a client id or another key; may be ""
+	Name   string // a topic, client ID or other key; may be ""
 	Size   int64  // in the unit of Limit.Max
-	Rank   int64  // a holder's claim with the highest rank gives way first; usually the time of its beginning
-	End    func() // makes the claim give way; not needed for the new claim
+	Rank   int64  // within a principal, the highest rank is evicted first; usually the claim's start time
+	End    func() // evicts the claim; not needed for the new claim
 }
 
-// Shortage reports that a holder has given way.
+// Shortage reports that a principal was throttled or evicted.
 type Shortage struct {
 	Thing  string // as in Limit
 	Holder Holder
-	Prefix string // of the names that have given way; "" for all of the holder
+	Prefix string // prefix of the affected names; "" for the whole principal
 }
 
-// String describes the shortage without its holder.
+// String describes the shortage, without naming the principal.
 func (s Shortage) String() string {
 	if s.Prefix == "" {
 		return "it has the most " + s.Thing
@@ -71,27 +74,27 @@ func (s Shortage) String() string {
 	return fmt.Sprintf("it has the most %s, mainly for names that begin with %.64q", s.Thing, s.Prefix)
 }
 
-// Limit is the limit of a shared thing. It has no list of claims: its owner has them anyway, and passes them at the limit.
-// The owner's lock guards it.
+// Limit enforces the limit on a shared resource. It keeps no list of claims, because its owner has one anyway
+// and passes it in when the limit is reached. It is guarded by the owner's lock.
 type Limit struct {
-	Thing string // plural, with the limit, such as "connections (connections_max = 100 in [mqtt])"
-	Max   int64  // of the sizes of all claims; 0 if the owner calls Admit only when a claim has to give way
-	Spare int64  // freed beyond the need, so that a flood causes few searches; at most a sixteenth of the holder's claims
-	Waits bool   // a refused claim waits and tries again, so its refusal is no shortage
+	Thing string // plural, including the limit, such as "connections (max_connections = 100 in [mqtt])"
+	Max   int64  // limit on the total size of all claims; 0 if the owner calls Admit only when a claim must be evicted or rejected
+	Spare int64  // extra amount to free, so that a flood causes few searches; capped at 1/16 of the principal's usage
+	Waits bool   // a rejected claim waits and retries, so its rejection is not reported as a shortage
 
 	Report func(Shortage) // may be nil; must not block
 
-	refused      group // the group that was refused last
+	refused      group // the most recently rejected group
 	refusedUntil time.Time
 }
 
-// searchPause is how long a refused group is refused without another search, in multiples of the time of the search.
-// So a flood takes a tenth of a processor at most.
+// searchPause is how long a rejected group keeps being rejected without a new search, as a multiple of the
+// time that the search took. It limits the cost of a flood to a tenth of a CPU.
 const searchPause = 10
 
-// Admit reports whether there is room for the new claim, beside those that are held. To make room, it calls End of some
-// held claims. They must be missing at the next call. Admit takes time in proportion to the number of claims, so the owner
-// calls it only when its own count is at the limit.
+// Admit reports whether the new claim fits alongside the held ones. To free space it may evict held claims,
+// which must be absent from the next call. Admit takes time proportional to the number of claims, so the
+// owner should call it only when its own count has reached the limit.
 func (l *Limit) Admit(wanted Claim, held iter.Seq[Claim]) bool {
 	began := time.Now()
 	if began.Before(l.refusedUntil) && l.refused.has(&wanted) {
@@ -110,8 +113,8 @@ func (l *Limit) Admit(wanted Claim, held iter.Seq[Claim]) bool {
 	return true
 }
 
-// Trim is like Admit, for claims that can't be refused: they are held already. If they exceed Max, some claims of one
-// holder end. Then Trim returns true.
+// Trim is like Admit for claims that are already held and so can't be rejected. If they exceed Max, it evicts
+// some claims of one principal and returns true.
 func (l *Limit) Trim(held iter.Seq[Claim]) bool {
 	all := slices.Collect(held)
 	excess := sizeOf(all) - l.Max
@@ -121,7 +124,8 @@ func (l *Limit) Trim(held iter.Seq[Claim]) bool {
 	return excess > 0
 }
 
-// free ends claims of the holder with the most. If the new claim has to give way, it ends none, and returns false.
+// free evicts claims of the principal that uses the most. If the new claim must be rejected instead, it
+// evicts nothing and returns false.
 func (l *Limit) free(all []Claim, need int64) (g group, ok bool) {
 	all = ofLargestHolder(all)
 	g = largestGroup(all)
@@ -148,8 +152,8 @@ func (l *Limit) report(g group) {
 	}
 }
 
-// choose returns the claims of one holder that give way: first those of g, by their ranks. It returns false if the turn of
-// the new claim comes before enough is freed.
+// choose selects which of one principal's claims to evict: those in g first, in order of rank. It returns
+// false if it reaches the new claim before enough is freed.
 func choose(claims []Claim, g group, need, spare int64) (victims []Claim, ok bool) {
 	order := func(c *Claim) int {
 		if g.has(c) {
@@ -168,8 +172,8 @@ func choose(claims []Claim, g group, need, spare int64) (victims []Claim, ok boo
 	return claims, true
 }
 
-// ofLargestHolder returns the claims of the holder with the most. Of equal holders it is that of the new claim, which is
-// the first. Otherwise it is the one with the highest rank.
+// ofLargestHolder returns the claims of the principal that uses the most. A tie goes to the principal of the
+// new claim, which is first in all, and otherwise to the one with the highest rank.
 func ofLargestHolder(all []Claim) []Claim {
 	sizes := map[Holder]int64{}
 	for i := range all {
@@ -184,23 +188,23 @@ func ofLargestHolder(all []Claim) []Claim {
 	return slices.DeleteFunc(all, func(c Claim) bool { return c.Holder != most })
 }
 
-// group is the claims of a holder whose names begin with prefix, or are prefix.
+// group selects the claims of a principal whose names start with prefix, or equal it.
 type group struct {
 	holder  Holder
 	prefix  string
-	isWhole bool // prefix is a whole name
+	isWhole bool // prefix is a complete name
 }
 
 func (g *group) has(c *Claim) bool {
 	return c.Holder == g.holder && strings.HasPrefix(c.Name, g.prefix) && (!g.isWhole || len(c.Name) == len(g.prefix))
 }
 
-// largestGroup returns the group with the longest prefix that has more than half of one holder's claims. A prefix does not
-// end in a number, so "plc-17" and "plc-203" are always in one group.
+// largestGroup returns the group with the longest prefix that covers more than half of one principal's usage.
+// A prefix never ends in a digit, so "plc-17" and "plc-203" are always in the same group.
 func largestGroup(claims []Claim) group {
 	half, rest := sizeOf(claims)/2, slices.Clone(claims)
 	for n := 0; ; n++ {
-		var sizes [1 + 256]int64 // by the result of next
+		var sizes [1 + 256]int64 // indexed by the result of next
 		next := func(c *Claim) int {
 			if len(c.Name) == n {
 				return 0

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// store is the owner of a Limit. Its tests run in a bubble, where a search takes no time, and has no pause.
+// store is the owner of a Limit. Its tests run in a synctest bubble, where a search takes no time and so
+// causes no backoff.
 type store struct {
 	Limit
 	claims map[int64]Claim // by rank
@@ -49,7 +50,8 @@ func (s *store) has(name string) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(s.claims)), func(c Claim) bool { return c.Name == name })
 }
 
-// Whatever the holders do: the limit holds, and no holder is refused or loses a claim unless it has the most.
+// Whatever the principals do, the limit holds, and only the one that uses the most is rejected or loses a
+// claim.
 func TestOnlyTheLargestHolderGivesWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		users := []string{"a", "b", "c", "d"}
@@ -66,7 +68,7 @@ func TestOnlyTheLargestHolderGivesWay(t *testing.T) {
 				for _, u := range users {
 					total += s.size(u)
 					if s.size(u) < before[u] && (before[u] != most || s.last.Holder.User != u) {
-						t.Fatalf("seed %d: %s has given way with %v, reported was %+v", seed, u, before, s.last)
+						t.Fatalf("seed %d: %s was rejected or evicted with usage %v, reported %+v", seed, u, before, s.last)
 					}
 				}
 				if total > s.Max {
@@ -77,7 +79,8 @@ func TestOnlyTheLargestHolderGivesWay(t *testing.T) {
 	})
 }
 
-// One program and 50 devices have the same user. The program's names begin alike, so it gives way.
+// One application and 50 devices share a user. The application's names have a common prefix, so it is the one
+// that is limited.
 func TestLargestGroupOfAHolder(t *testing.T) {
 	for prefix, name := range map[string]func(int) string{
 		"line/7/": func(i int) string { return fmt.Sprint("line/7/", 1700000000+i) },
@@ -89,12 +92,12 @@ func TestLargestGroupOfAHolder(t *testing.T) {
 			for i := range 1000 {
 				s.add("all", name(i), 1)
 				if device := fmt.Sprint("valve-1", i); i%20 == 0 && !s.add("all", device, 1) {
-					t.Fatalf("%s: %s is refused", prefix, device)
+					t.Fatalf("%s: %s was rejected", prefix, device)
 				}
 			}
 			for i := 0; i < 1000; i += 20 {
 				if device := fmt.Sprint("valve-1", i); !s.has(device) {
-					t.Fatalf("%s: %s has given way", prefix, device)
+					t.Fatalf("%s: %s was evicted", prefix, device)
 				}
 			}
 			if want := (Shortage{"things", Holder{User: "all"}, prefix}); s.last != want || !s.has(name(0)) {
@@ -104,23 +107,23 @@ func TestLargestGroupOfAHolder(t *testing.T) {
 	}
 }
 
-// A flood causes no search for each refusal, and other holders don't wait for the end of the pause.
+// A flood does not cause a search for every rejection, and other principals are not affected by the backoff.
 func TestRefusalIsRepeatedWithoutASearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, searches := Limit{Max: 2}, 0
 		greedy := Claim{Holder: Holder{User: "greedy"}, Size: 1, End: func() {}}
 		held := func(yield func(Claim) bool) {
 			searches++
-			time.Sleep(time.Millisecond) // the time of a search
+			time.Sleep(time.Millisecond) // simulate the duration of a search
 			slices.Values([]Claim{greedy, greedy})(yield)
 		}
 		for range 100 {
 			if l.Admit(greedy, held) {
-				t.Fatal("the holder with the most was admitted")
+				t.Fatal("the largest principal was admitted")
 			}
 		}
 		if ok := l.Admit(Claim{Holder: Holder{User: "other"}, Size: 1}, held); !ok || searches != 2 {
-			t.Errorf("another holder is admitted: %v, after %d searches; want true, 2", ok, searches)
+			t.Errorf("another principal was admitted: %v, after %d searches; want true, 2", ok, searches)
 		}
 	})
 }
@@ -128,9 +131,9 @@ func TestRefusalIsRepeatedWithoutASearch(t *testing.T) {
 func TestHolderOf(t *testing.T) {
 	at := func(user, address string) Holder { return HolderOf(user, netip.MustParseAddr(address)) }
 	if at("", "2001:db8::1") != at("", "2001:db8::2") || at("", "::ffff:10.0.0.1") != at("", "10.0.0.1") || at("a", "10.0.0.1") != at("a", "10.0.0.2") {
-		t.Error("one network or one user is two holders")
+		t.Error("one network or one user counts as two principals")
 	}
 	if at("", "10.0.0.1") == at("", "10.0.0.2") || at("10.0.0.1", "10.0.0.2") == at("", "10.0.0.1") {
-		t.Error("two addresses, or an address and a user, are one holder")
+		t.Error("two addresses, or an address and a user, count as one principal")
 	}
 }

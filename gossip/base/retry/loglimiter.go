@@ -8,13 +8,13 @@ import (
 )
 
 const (
-	logInterval = time.Minute // between two lines of one kind
-	maxLogKinds = 256         // kinds may contain text from other machines; with so many, all are forgotten
+	logInterval = time.Minute // minimum time between two lines of one kind
+	maxLogKinds = 256         // kinds may contain text from other hosts, so all are forgotten at this count
 )
 
-// LogLimiter keeps repeated events, such as those that a hostile client causes, from filling the disk with log lines. It logs one
-// line of each kind a minute, with the number of lines since the last one in the attribute skipped_since_last. These others
-// get the level debug.
+// LogLimiter keeps repeated events, such as those caused by a hostile client, from filling the disk with log
+// lines. It logs at most one line of each kind per minute, and reports the number of lines suppressed since
+// the previous one in the skipped_since_last attribute. Suppressed lines are logged at debug level.
 type LogLimiter struct {
 	log *slog.Logger
 
@@ -32,10 +32,10 @@ func NewLogLimiter(log *slog.Logger) *LogLimiter {
 	return &LogLimiter{log: log, kinds: map[string]logKind{}}
 }
 
-// Warn logs a warning whose kind is msg.
+// Warn logs a warning, using msg as its kind.
 func (l *LogLimiter) Warn(msg string, args ...any) { l.Log(msg, slog.LevelWarn, msg, args...) }
 
-// Log logs a line of a kind.
+// Log logs a line of the given kind.
 func (l *LogLimiter) Log(kind string, level slog.Level, msg string, args ...any) {
 	switch skipped, isDue := l.count(kind); {
 	case !isDue:
@@ -46,7 +46,8 @@ func (l *LogLimiter) Log(kind string, level slog.Level, msg string, args ...any)
 	l.log.Log(context.Background(), level, msg, args...)
 }
 
-// count counts a line. If it is due, count also returns the number of lines that were skipped before it.
+// count counts a line and reports whether it is due to be logged. If so, it also returns how many lines were
+// skipped before it.
 func (l *LogLimiter) count(kind string) (skipped int, isDue bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,6 +1,7 @@
-// Package retry has the pauses between attempts and between regular checks, and the signals that end them early.
-// HungUp distinguishes closed connections from other failures. LogLimiter keeps repeated failures from filling the log.
-// Yielder keeps a long computation from delaying other goroutines.
+// Package retry provides backoff between attempts, timers for periodic checks, and signals that cut a wait
+// short. In addition, [HungUp] distinguishes closed connections from other failures, [LogLimiter] keeps
+// repeated failures from filling the log, and [Yielder] keeps a long computation from delaying other
+// goroutines.
 package retry
 
 import (
@@ -14,7 +15,7 @@ import (
 	"time"
 )
 
-// hangUps are the errors of reads and writes after the peer has closed the connection.
+// hangUps are the errors that reads and writes return after the peer has closed the connection.
 var hangUps = []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.ECONNABORTED, syscall.EPIPE}
 
 // HungUp reports whether err means that the peer has closed the connection.
@@ -22,7 +23,7 @@ func HungUp(err error) bool {
 	return slices.ContainsFunc(hangUps, func(known error) bool { return errors.Is(err, known) })
 }
 
-// Sleep waits for d, or until ctx ends; then it returns the error of ctx.
+// Sleep waits for d. It returns ctx.Err() if ctx is done first.
 func Sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()
@@ -35,13 +36,13 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// UntilNext returns the time until the next multiple of d on the clock. Loops that check something at an
-// interval use it, so that an idle process wakes up once for all of them.
+// UntilNext returns the time until the next multiple of d on the wall clock. Periodic loops use it to align
+// their timers, so that an idle process wakes up only once for all of them.
 func UntilNext(d time.Duration) time.Duration {
 	return d - time.Duration(time.Now().UnixNano())%d
 }
 
-// Ticker ticks at multiples of its interval, see UntilNext.
+// Ticker ticks at wall-clock multiples of its interval. See [UntilNext].
 type Ticker struct {
 	*time.Ticker
 	first *time.Timer
@@ -53,40 +54,41 @@ func NewTicker(d time.Duration) *Ticker {
 	return &Ticker{t, time.AfterFunc(UntilNext(d), func() { t.Reset(d) })}
 }
 
-// Stop ends the ticks.
+// Stop turns off the ticker.
 func (t *Ticker) Stop() {
 	t.first.Stop()
 	t.Ticker.Stop()
 }
 
-// Backoff gives exponential pauses with jitter, so that gateways that lost a server at the same time don't
-// reconnect at the same time. Min and Max must be set.
+// Backoff implements exponential backoff with jitter, so that gateways that lost a server at the same time
+// don't all reconnect at once. Min and Max must be set.
 type Backoff struct {
 	Min, Max time.Duration
 	last     time.Duration
 }
 
-// Next returns the pause before the next attempt: a random time between half of NextExact and all of it.
+// Next returns the delay before the next attempt: a random duration between 50% and 100% of NextExact.
 func (b *Backoff) Next() time.Duration {
 	limit := b.NextExact()
 	return limit/2 + rand.N(limit/2+1)
 }
 
-// NextExact returns the next pause without jitter, as a state machine needs it whose simulation must be repeatable.
-// The pause begins with Min and doubles with each call, up to Max.
+// NextExact returns the next delay without jitter, for state machines whose simulation must be deterministic.
+// The delay starts at Min and doubles with each call, up to Max.
 func (b *Backoff) NextExact() time.Duration {
 	b.last = min(max(2*b.last, b.Min), b.Max)
 	return b.last
 }
 
-// Sleep waits for Next, or until ctx ends; then it returns the error of ctx.
+// Sleep waits for the next delay. It returns ctx.Err() if ctx is done first.
 func (b *Backoff) Sleep(ctx context.Context) error { return Sleep(ctx, b.Next()) }
 
-// Reset makes the next pause Min again. Call it after a success.
+// Reset sets the next delay back to Min. Call it after a success.
 func (b *Backoff) Reset() { b.last = 0 }
 
-// Accept calls a listener's accept until it returns a connection. It passes each failure to failed, and pauses: usually
-// the process has no free file descriptors for a while. It returns an error only if the listener is closed or ctx has ended.
+// Accept calls a listener's accept function until it returns a connection. It passes each failure to failed
+// and backs off, since the usual cause is a temporary lack of file descriptors. It returns accept's error
+// only if that is [net.ErrClosed] or ctx is done.
 func Accept[Conn any](ctx context.Context, accept func() (Conn, error), failed func(error)) (Conn, error) {
 	pause := Backoff{Min: 5 * time.Millisecond, Max: time.Second}
 	for {
@@ -95,6 +97,6 @@ func Accept[Conn any](ctx context.Context, accept func() (Conn, error), failed f
 			return conn, err
 		}
 		failed(err)
-		_ = pause.Sleep(ctx) // if ctx has ended, the next failure is returned
+		_ = pause.Sleep(ctx) // if ctx is done, the next failure is returned
 	}
 }

@@ -17,10 +17,10 @@ func TestBackoff(t *testing.T) {
 		for _, most := range []time.Duration{1, 2, 4, 5, 5} {
 			most *= time.Second
 			if d := b.Next(); d < most/2 || d > most {
-				t.Errorf("pause of %v, want %v to %v", d, most/2, most)
+				t.Errorf("delay of %v, want %v to %v", d, most/2, most)
 			}
 			if d := exact.NextExact(); d != most {
-				t.Errorf("exact pause of %v, want %v", d, most)
+				t.Errorf("exact delay of %v, want %v", d, most)
 			}
 		}
 		b.Reset()
@@ -31,13 +31,13 @@ func TestBackoff(t *testing.T) {
 func TestAccept(t *testing.T) {
 	for _, r := range []struct {
 		name     string
-		errs     []error // of the listener; the last one is repeated
+		errs     []error // returned by the listener; the last one repeats
 		want     error
-		min, max int // reported failures
+		min, max int // expected number of reported failures
 	}{
 		{"descriptors become free", []error{syscall.EMFILE, syscall.EMFILE, nil}, nil, 2, 2},
 		{"listener is closed", []error{syscall.EMFILE, net.ErrClosed}, net.ErrClosed, 1, 1},
-		{"context ends after a minute", []error{syscall.EMFILE}, syscall.EMFILE, 60, 130},
+		{"context is canceled after a minute", []error{syscall.EMFILE}, syscall.EMFILE, 60, 130},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

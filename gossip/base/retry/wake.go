@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Wake ends the pause of the goroutine that receives from ch. It never blocks. The channel buffers one
-// value, so several calls may arrive as one.
+// Wake signals the goroutine that receives from ch. It never blocks. The channel should have a capacity of
+// one, so several calls may be coalesced into one signal.
 func Wake(ch chan<- struct{}) {
 	select {
 	case ch <- struct{}{}:
@@ -14,7 +14,7 @@ func Wake(ch chan<- struct{}) {
 	}
 }
 
-// IsReady reports whether ch is closed or has a value, and takes that value. It never blocks.
+// IsReady reports whether ch is closed or has a value, which it consumes. It never blocks.
 func IsReady(ch <-chan struct{}) bool {
 	select {
 	case <-ch:
@@ -31,14 +31,14 @@ type Watchers struct {
 	set map[chan struct{}]struct{}
 }
 
-// Watch returns a channel that gets a value after a change, and a function that ends the watch. Several
-// changes may arrive as one value.
+// Watch returns a channel that is signaled after each change, and a function that stops the watch. Several
+// changes may be coalesced into one signal.
 func (w *Watchers) Watch() (<-chan struct{}, func()) {
 	ch := make(chan struct{}, 1)
 	return ch, w.Notify(ch)
 }
 
-// Notify is like Watch for an existing channel. The channel needs a buffer for one value.
+// Notify is like Watch but uses an existing channel, which must have a buffer for one value.
 func (w *Watchers) Notify(ch chan struct{}) (end func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -53,7 +53,7 @@ func (w *Watchers) Notify(ch chan struct{}) (end func()) {
 	}
 }
 
-// Wake reports a change to all watchers.
+// Wake notifies all watchers of a change.
 func (w *Watchers) Wake() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -62,7 +62,7 @@ func (w *Watchers) Wake() {
 	}
 }
 
-// Await waits for a value from ch, or until ch is closed. If ctx ends before, it returns the error of ctx.
+// Await waits until ch delivers a value or is closed. It returns ctx.Err() if ctx is done first.
 func Await[T any](ctx context.Context, ch <-chan T) error {
 	select {
 	case <-ch:

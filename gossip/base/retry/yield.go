@@ -5,11 +5,12 @@ import (
 	"time"
 )
 
-// yieldInterval is the time for which a long computation may keep other goroutines waiting.
+// yieldInterval is how long a computation may keep other goroutines waiting.
 const yieldInterval = 250 * time.Microsecond
 
-// Yielder lets a long computation make way for other goroutines on a board with one core. Go would preempt it only every
-// 10 ms, and a device's message would wait that long at each goroutine that it passes. The zero value is ready for use.
+// Yielder lets a long computation yield to other goroutines on a single-core board. Go would preempt it only
+// every 10 ms, and a device's message would wait that long at every goroutine it passes through. The zero
+// value is ready to use.
 type Yielder struct{ since time.Time }
 
 // Yield lets other goroutines run if yieldInterval has passed since it last did. Call it between short steps.

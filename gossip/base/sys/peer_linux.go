@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// PeerUID returns the user id of the process at the other end of a connection, or -1.
+// PeerUID returns the user ID of the process at the other end of a connection, or -1 if it is unknown.
 func PeerUID(c *net.UnixConn) (uid int) {
 	uid = -1
 	if raw, err := c.SyscallConn(); err == nil {

@@ -4,5 +4,5 @@ package sys
 
 import "net"
 
-// PeerUID returns -1: gateways only run on Linux.
+// PeerUID always returns -1, since gateways run only on Linux.
 func PeerUID(*net.UnixConn) int { return -1 }

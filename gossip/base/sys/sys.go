@@ -1,7 +1,7 @@
-// Package sys has the system calls that several packages need, and that differ on Windows.
+// Package sys wraps the system calls that several packages need and that differ on Windows.
 //
-// A gateway only runs on Linux. The same program has the operator's commands, which also run on macOS and Windows. Files whose
-// names end in _other.go let it compile there.
+// A gateway runs only on Linux, but the same binary contains the operator commands, which also run on macOS
+// and Windows. Files whose names end in _other.go let it compile there.
 package sys
 
 import (
@@ -16,21 +16,21 @@ import (
 	"strings"
 )
 
-// Stat has the fields of stat(2) that fs.FileInfo lacks.
+// Stat holds the stat(2) fields that fs.FileInfo lacks.
 type Stat struct {
 	UID, GID     int
 	Inode        uint64
-	Major, Minor uint32 // of the device that has the file
+	Major, Minor uint32 // number of the device that holds the file
 }
 
-// serviceGroup is the group of the Debian package's service. It has no other members.
+// serviceGroup is the group that the Debian package's service runs as. It has no other members.
 const serviceGroup = "cistern"
 
-// IsExposed reports whether other users than a file's owner, root and the gateway have access to it.
+// IsExposed reports whether anyone besides the file's owner, root and the gateway has access to the file.
 func IsExposed(info fs.FileInfo) bool { return ExposedTo(info) != "" }
 
-// ExposedTo names the users that make a file exposed: "others", or a group such as "the group staff". It returns "" if there
-// are none. Windows has no such modes.
+// ExposedTo describes who else has access to a file: "others", or a group such as "the group staff". It
+// returns "" if nobody does, and always on Windows, which has no such mode bits.
 func ExposedTo(info fs.FileInfo) string {
 	s, ok := StatOf(info)
 	switch mode := info.Mode().Perm(); {
@@ -46,7 +46,7 @@ func ExposedTo(info fs.FileInfo) string {
 	return "the group " + name
 }
 
-// GroupName returns the name of a group, or the number if it has none.
+// GroupName returns the name of a group, or its number if it has no name.
 func GroupName(gid int) string {
 	number := strconv.Itoa(gid)
 	if g, err := user.LookupGroupId(number); err == nil {
@@ -55,12 +55,12 @@ func GroupName(gid int) string {
 	return number
 }
 
-// IsSharedWithService reports whether root owns a file or directory, and the package's service reads it through its group, as
-// it does /etc/cistern.
+// IsSharedWithService reports whether a file or directory is owned by root and shared with the packaged
+// service through its group, as /etc/cistern is.
 func (s Stat) IsSharedWithService() bool { return s.UID == 0 && GroupName(s.GID) == serviceGroup }
 
-// ProtectCommand returns the command that makes a file secret, and leaves it readable for the gateway: through the service's
-// group in /etc/cistern, or as the owner in a directory of another user.
+// ProtectCommand returns a shell command that makes a file private while keeping it readable by the gateway,
+// either through the service's group in /etc/cistern or by ownership in another user's directory.
 func ProtectCommand(path string) string {
 	stat := func(path string) Stat {
 		info, err := os.Stat(path)
@@ -75,7 +75,7 @@ func ProtectCommand(path string) string {
 		return fmt.Sprintf("sudo chown root:%s %s && sudo chmod 640 %[2]s", serviceGroup, quoted)
 	}
 	if dir.UID > 0 && stat(path).UID != dir.UID {
-		// That user could have put a link there, which root's chown and chmod would follow.
+		// That user could have planted a symlink there, which chown and chmod would follow when run as root.
 		if u, err := user.LookupId(strconv.Itoa(dir.UID)); err == nil {
 			return fmt.Sprintf("sudo chown -h %s %s && sudo -u %[1]s chmod 600 %[2]s", u.Username, quoted)
 		}
@@ -85,7 +85,8 @@ func ProtectCommand(path string) string {
 
 var shellWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 
-// ShellQuote returns text as one word for a shell. Use it for each path in a command that a person is told to run.
+// ShellQuote quotes text as a single shell word. Use it for every path in a command that a user is told to
+// run.
 func ShellQuote(text string) string {
 	if shellWord.MatchString(text) {
 		return text
@@ -93,7 +94,7 @@ func ShellQuote(text string) string {
 	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 }
 
-// SameFile reports whether two paths lead to the same existing file or folder.
+// SameFile reports whether two paths refer to the same existing file or directory.
 func SameFile(a, b string) bool {
 	first, firstErr := os.Stat(a)
 	second, secondErr := os.Stat(b)

@@ -31,13 +31,13 @@ func TestSecretFiles(t *testing.T) {
 		}
 	}
 	if got := ProtectCommand(path); got != "chmod 600 "+path {
-		t.Errorf("in a folder of its owner: got %s", got)
+		t.Errorf("in its owner's directory: got %s", got)
 	}
 	if err := os.Chown(dir, nobody, nobody); err != nil {
 		t.Fatal(err)
 	}
 	if got := ProtectCommand(path); !strings.HasPrefix(got, "sudo chown -h nobody "+path+" && sudo -u nobody chmod 600") {
-		t.Errorf("in a folder of the service: got %s", got)
+		t.Errorf("in the service's directory: got %s", got)
 	}
 }
 

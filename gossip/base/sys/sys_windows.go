@@ -6,7 +6,8 @@ import (
 	"os"
 )
 
-// sys_unix.go documents these functions. Windows can't lock a folder, so commands that run at the same time are not kept apart.
+// These functions are documented in sys_unix.go. Windows can't lock a directory, so concurrent commands are
+// not serialized.
 
 func StatOf(fs.FileInfo) (Stat, bool)   { return Stat{}, false }
 func CheckRead(string) error            { return nil }

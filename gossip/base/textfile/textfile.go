@@ -1,6 +1,8 @@
-// Package textfile reads small files that people edit while the gateway runs, and detects their changes.
+// Package textfile reads small files that people edit while the gateway is running, and detects changes to
+// them.
 //
-// The file may come from any editor on any system. It may be replaced at any time, or be incomplete.
+// Such a file may come from any editor on any operating system, may be replaced at any time, and may be
+// incomplete.
 package textfile
 
 import (
@@ -12,7 +14,8 @@ import (
 	"unicode/utf16"
 )
 
-// Read returns the text of a file in UTF-8: see Plain. It refuses files of more than bytesMax bytes.
+// Read returns the contents of a file, converted to UTF-8 by [Plain]. It returns an error if the file is
+// larger than bytesMax bytes. Other errors come from the file system.
 func Read(path string, bytesMax int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -20,16 +23,17 @@ func Read(path string, bytesMax int64) ([]byte, error) {
 	}
 	defer f.Close()
 	if info, err := f.Stat(); err == nil && info.Size() > bytesMax {
-		return nil, fmt.Errorf("%s has %d bytes; at most %d are allowed", path, info.Size(), bytesMax)
+		return nil, fmt.Errorf("%s is %d bytes; at most %d are allowed", path, info.Size(), bytesMax)
 	}
 	text, err := io.ReadAll(io.LimitReader(f, bytesMax+1)) // pipes and devices have no size
 	if int64(len(text)) > bytesMax {
-		return nil, fmt.Errorf("%s has more than the %d bytes that are allowed", path, bytesMax)
+		return nil, fmt.Errorf("%s exceeds the limit of %d bytes", path, bytesMax)
 	}
 	return Plain(text), err
 }
 
-// Plain converts a text to UTF-8 without a byte order mark. Notepad and PowerShell on Windows write UTF-16.
+// Plain converts text to UTF-8 without a byte order mark. It accepts UTF-16, which Notepad and PowerShell
+// write on Windows.
 func Plain(b []byte) []byte {
 	var order binary.ByteOrder
 	switch {

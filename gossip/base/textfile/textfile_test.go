@@ -34,7 +34,7 @@ func TestRead(t *testing.T) {
 		t.Error("Read accepted a file that is too large")
 	}
 	if _, err := Read("/dev/zero", 100); err == nil {
-		t.Error("Read accepted a file without an end")
+		t.Error("Read accepted an endless file")
 	}
 }
 
@@ -65,17 +65,17 @@ func TestWatch(t *testing.T) {
 		if changed, _ := w.Changed(); changed {
 			t.Error("the files were checked again before checkInterval")
 		}
-		check("another modification time", true)
+		check("different modification time", true)
 		check("same", false)
 		write(a, "3", 0)
 		check("just written", true)
-		write(a, "4", checkInterval) // the same time on a file system with coarse times
+		write(a, "4", checkInterval) // same mtime on a file system with coarse timestamps
 		check("written again", true)
 		check("same", false)
 		if err := os.Chmod(a, 0o640); err != nil {
 			t.Fatal(err)
 		}
-		check("another mode", true)
+		check("different mode", true)
 		check("same", false)
 
 		if err := os.Remove(a); err != nil {

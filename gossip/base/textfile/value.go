@@ -2,8 +2,8 @@ package textfile
 
 import "sync"
 
-// Value is the result of reading a group of files. It reads them again when they have changed. While they are missing or
-// have errors, the former result stays in use. It is safe for concurrent use.
+// Value caches the result of reading a group of files, and reloads them when they change. While they are
+// missing or invalid, the previous result stays in use. It is safe for concurrent use.
 type Value[T any] struct {
 	read func(former T) (T, error)
 
@@ -13,8 +13,8 @@ type Value[T any] struct {
 	err   error
 }
 
-// NewValue returns the Value of the files in paths; empty paths are left out. read gets the former result, at first the
-// zero T.
+// NewValue returns a Value for the files in paths, ignoring empty paths. read receives the previous result,
+// which is initially the zero T.
 func NewValue[T any](read func(former T) (T, error), paths ...string) *Value[T] {
 	v := &Value[T]{read: read, watch: NewWatch()}
 	for _, path := range paths {
@@ -25,7 +25,8 @@ func NewValue[T any](read func(former T) (T, error), paths ...string) *Value[T] 
 	return v
 }
 
-// Get returns the last result without an error, or the zero T if there was none. The error is that of the present files.
+// Get returns the last successful result, or the zero T if there has been none. The error describes the
+// current files, and comes from the file system or from the read function.
 func (v *Value[T]) Get() (T, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -10,25 +10,25 @@ import (
 )
 
 const (
-	// checkInterval is the shortest time between two checks.
+	// checkInterval is the minimum time between two checks.
 	checkInterval = time.Second
-	// settleTime is the resolution of file times on FAT. A file that is younger may be written again without a
-	// change of its time and size.
+	// settleTime is the timestamp resolution of FAT. A file modified more recently than this could be written
+	// again without any change to its timestamp or size.
 	settleTime = 2 * time.Second
 )
 
-// Watch detects changes of a group of files. It is not safe for concurrent use.
+// Watch detects changes to a group of files. It is not safe for concurrent use.
 type Watch struct {
 	paths   []string
-	checked time.Time // last check
-	state   string    // of all files at the last check: see stateOf
+	checked time.Time // time of the last check
+	state   string    // state of all files at the last check; see stateOf
 }
 
-// NewWatch returns a Watch. Its first call of Changed reports a change.
+// NewWatch returns a Watch. The first call to Changed reports a change.
 func NewWatch(paths ...string) *Watch { return &Watch{paths: paths} }
 
-// Changed reports whether a file has changed since the last call. It checks the files at most once a second.
-// After an error, the next successful call reports a change.
+// Changed reports whether any file has changed since the last call. It checks the files at most once a
+// second. Errors come from [os.Stat], and the first successful call after an error reports a change.
 func (w *Watch) Changed() (bool, error) {
 	now := time.Now()
 	if !w.checked.IsZero() && now.Sub(w.checked) < checkInterval {
@@ -41,8 +41,8 @@ func (w *Watch) Changed() (bool, error) {
 	return changed, err
 }
 
-// stateOf returns the times, sizes, owners and modes of the files. It returns "" if one of them is younger than
-// settleTime, since it may still change without a trace here.
+// stateOf summarizes the timestamps, sizes, owners and modes of the files. It returns "" if any of them was
+// modified within settleTime, since that file could still change without affecting the summary.
 func stateOf(paths []string, now time.Time) (string, error) {
 	var b strings.Builder
 	settled := true
@@ -51,8 +51,8 @@ func stateOf(paths []string, now time.Time) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		// A replaced file may be older than the one before it, so the inode counts. With another owner or mode, a
-		// file may become readable.
+		// Include the inode, because a replacement file may be older than the original. Include the owner and
+		// mode, because changing them may make a file readable.
 		s, _ := sys.StatOf(info)
 		settled = settled && now.Sub(info.ModTime()).Abs() >= settleTime
 		fmt.Fprintln(&b, info.ModTime().UnixNano(), info.Size(), s, info.Mode())

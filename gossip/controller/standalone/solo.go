@@ -1,7 +1,9 @@
-// Package standalone keeps the metadata of a site of one: a gateway on its own. It needs no raft, no gossip and no port.
+// Package standalone manages the metadata of a standalone gateway, which needs no raft, no gossip and no site
+// port.
 //
-// [controller.Apply] makes each change, as on any site. The metadata has no file. The journal already stores the streams
-// and the last epoch of each log, and [New] makes the first image from these.
+// Changes go through [controller.Apply], as on any site. The metadata is not persisted separately: the
+// journal already stores the streams and the last epoch of each log, and [New] builds the initial image from
+// those.
 package standalone
 
 import (
@@ -21,20 +23,21 @@ const (
 	Incarnation uint64          = 1
 )
 
-// Config of a Quorum.
+// Config configures a Quorum.
 type Config struct {
 	Site    string                  // see metadata.Image
-	Name    string                  // of the gateway
-	Streams []metadata.StreamConfig // the stored ones
-	// Epoch returns a leader epoch above those of all records of a partition.
+	Name    string                  // name of the gateway
+	Streams []metadata.StreamConfig // the streams already in the store
+	// Epoch returns a leader epoch higher than that of any record in the partition.
 	Epoch func(metadata.PartitionID) int32
 	// PutStream makes a new or changed stream durable.
 	PutStream func(metadata.StreamConfig) error
-	// Apply gets each new image before Quorum.Image returns it. So a stream has its leader as soon as it is known.
+	// Apply receives each new image before Quorum.Image returns it, so that a stream has a leader as soon as
+	// it is visible.
 	Apply func(*metadata.Image)
 }
 
-// Quorum implements metadata.Quorum. Only changes of streams outlast the process.
+// Quorum implements metadata.Quorum. Only changes to streams survive a restart.
 type Quorum struct {
 	cfg      Config
 	watchers retry.Watchers
@@ -45,7 +48,7 @@ type Quorum struct {
 
 var _ metadata.Quorum = (*Quorum)(nil)
 
-// New returns a quorum whose member is registered, and leads all partitions.
+// New returns a quorum whose only member is registered and leads all partitions.
 func New(c Config) *Quorum {
 	image, only := metadata.NewImage(), []metadata.NodeID{Node}
 	image.Index, image.Site = 1, c.Site
@@ -72,7 +75,7 @@ func (q *Quorum) Watch() (changed <-chan struct{}, cancel func()) { return q.wat
 // Leader implements metadata.Quorum.
 func (q *Quorum) Leader() (name string, self bool) { return q.Image().NameOf(Node), true }
 
-// Propose implements metadata.Quorum. It returns the error of Config.PutStream.
+// Propose implements metadata.Quorum. The only errors it returns are those of Config.PutStream.
 func (q *Quorum) Propose(_ context.Context, c metadata.Change) (metadata.Result, error) {
 	q.proposing.Lock()
 	defer q.proposing.Unlock()
@@ -88,8 +91,8 @@ func (q *Quorum) Propose(_ context.Context, c metadata.Change) (metadata.Result,
 	return r, nil
 }
 
-// apply is controller.Apply, but a new table does not count the other streams. The streams of the configuration never
-// pass the controller, and may exceed its limits.
+// apply is like controller.Apply, except that existing streams do not count against the limits when a table
+// is created. Streams from the local config never go through the controller, and may exceed its limits.
 func apply(before *metadata.Image, c metadata.Change) (*metadata.Image, metadata.Result) {
 	if p := c.PutStream; p == nil || !metadata.IsTable(p.Config.Name) || before.Streams[p.Config.Name] != nil {
 		return controller.Apply(before, before.Index+1, c)

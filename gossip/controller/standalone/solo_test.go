@@ -10,11 +10,11 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// gateway has a Quorum, and notes the calls of its Config.
+// gateway wraps a Quorum and records the calls to its Config's callbacks.
 type gateway struct {
 	*Quorum
 	calls   []string
-	failure error // of PutStream
+	failure error // returned by PutStream
 }
 
 // newGateway returns a gateway with the stream "mqtt". The epoch of each partition is its number.
@@ -59,7 +59,7 @@ func TestLeadsStoredStreams(t *testing.T) {
 	}
 }
 
-// A new stream is stored and applied before it is known.
+// A new stream is stored and applied before it becomes visible.
 func TestNewStream(t *testing.T) {
 	g := newGateway(1)
 	changed, cancel := g.Watch()
@@ -69,7 +69,7 @@ func TestNewStream(t *testing.T) {
 	}
 	g.wantLeader(t, metadata.PartitionID{Stream: "orders"}, 0)
 	if !retry.IsReady(changed) {
-		t.Error("the watcher got no value")
+		t.Error("the watcher was not notified")
 	}
 }
 
@@ -83,14 +83,14 @@ func TestRefusedStreamIsNotStored(t *testing.T) {
 func TestUnstoredStreamIsNotKnown(t *testing.T) {
 	for _, name := range []string{"orders", metadata.TablePrefix + "sessions"} {
 		g := newGateway(1)
-		g.failure = errors.New("the card is full")
+		g.failure = errors.New("the disk is full")
 		if err := g.put(t, stream(name, 1)); !errors.Is(err, g.failure) || g.Image().Streams[name] != nil {
-			t.Errorf("%s: got %v, stream %v; want the card's error and no stream", name, err, g.Image().Streams[name])
+			t.Errorf("%s: got %v, stream %v; want the disk's error and no stream", name, err, g.Image().Streams[name])
 		}
 	}
 }
 
-// The configuration may have more partitions than the controller allows. The gateway still needs its tables.
+// The local config may have more partitions than the controller allows. The gateway still needs its tables.
 func TestTableBeyondLimitOfSites(t *testing.T) {
 	g, name := newGateway(controller.PartitionsMax), metadata.TablePrefix+"sessions"
 	if err := g.put(t, stream(name, 1)); err != nil || !slices.Equal(g.calls, []string{"store", "apply"}) {

@@ -1,10 +1,11 @@
-// Package rpc has the client side that all request protocols share. A [Conn] numbers requests and passes each answer to
-// its caller. A [Redialer] replaces a connection that has ended. The protocols (bridge/kafka, gossip/quorum) only encode
-// and decode.
+// Package rpc implements the client side that all request-response protocols share. A [Conn] assigns IDs to
+// requests and delivers each response to its caller. A [Redialer] replaces a connection that has closed. The
+// protocols themselves (bridge/kafka, gossip/quorum) only encode and decode.
 //
-// Between gateways they keep their own bytes and connections. Kafka answers in the order of the requests, so a slow
-// Produce would delay a proposal. And gateways of two versions work in one site, so a common format would be a
-// third one for a release. The price is two codecs and two servers.
+// Between gateways, each protocol keeps its own wire format and connections. Kafka responds in request order,
+// so on a shared connection a slow Produce would delay a proposal. Also, a site can run two versions side by
+// side, so a common format would have to coexist with the other two for a release. The cost is two codecs and
+// two servers.
 package rpc
 
 import (
@@ -19,96 +20,103 @@ import (
 	"time"
 )
 
-// Reasons for the end of a connection.
+// Reasons why a connection was closed.
 var (
-	ErrClosed  = errors.New("connection closed") // by this gateway
-	ErrTimeout = errors.New("no answer in time")
+	ErrClosed  = errors.New("connection closed") // closed locally
+	ErrTimeout = errors.New("no response in time")
 )
 
-// writeBufferKept is the largest buffer that a connection keeps between requests. It fits a full Produce request.
+// writeBufferKept is the largest write buffer that a connection retains between requests. It is big enough
+// for a full Produce request.
 const writeBufferKept = 1<<20 + 64<<10
 
-// Conn is a connection with any number of requests in flight. A is the type of their answers.
-// All methods may be called from any goroutine.
+// Conn is a connection with any number of requests in flight. A is the type of the responses. Conn is safe
+// for concurrent use.
 type Conn[A any] struct {
 	nc     net.Conn
 	name   string
-	closed chan struct{} // closed when the reader has ended
+	closed chan struct{} // closed when the reader has exited
 
-	// writing is held from the encoding of a request to the end of its write, so that requests leave in
-	// the order of pending. It guards buf and lastID.
+	// writing is held from the time a request is encoded until it has been written, so that requests are sent
+	// in the same order as they appear in pending. It guards buf and lastID.
 	writing sync.Mutex
 	buf     []byte
 	lastID  uint32
 
 	mu      sync.Mutex
 	pending []Call[A] // oldest first
-	used    time.Time // of the last request
-	err     error     // the reason for the end of the connection, nil while it works
+	used    time.Time // time of the last request
+	err     error     // why the connection was closed, or nil while it is open
 }
 
-// Call is a request without an answer.
+// Call is a request that is waiting for its response.
 type Call[A any] struct {
 	ID   uint32 // set by Start
-	Name string // of the request, for errors
-	// Answer and BytesMax are for the ReadFunc: the value to decode into, and the limit of its size.
+	Name string // name of the request, for error messages
+	// Answer and BytesMax are for use by the ReadFunc. They are the value to decode the response into and the
+	// limit on its size.
 	Answer   A
 	BytesMax int
 
-	Timeout time.Duration // for the write, and for the answer if this is the oldest call; then the connection ends
-	WriteBy time.Time     // an earlier limit for the write; zero: none
+	Timeout time.Duration // applies to the write and, while this is the oldest call, to the response; the connection is closed when it expires
+	WriteBy time.Time     // optional earlier deadline for the write
 
-	// BeforeLastByte, if set, is called when the rest of the request is written. So the request can travel while its sender
-	// still decides whether it may take effect. It may block; no other request is written meanwhile. An error ends the
-	// connection, and the server never gets the whole request.
+	// BeforeLastByte, if set, is called once all but the last byte of the request has been written. This lets
+	// the request travel while the sender is still deciding whether it may take effect. The function may
+	// block, and no other request is written in the meantime. If it returns an error, the connection is
+	// closed and the server never receives the complete request.
 	BeforeLastByte func() error
 
-	// Done is called once, with the answer or the error that ended the connection. After an error the request may have
-	// arrived. Calls come from the connection's reader, and must not block.
+	// Done is called exactly once, with either the response or the error that closed the connection. After an
+	// error, the request may or may not have arrived. Done runs on the connection's reader goroutine and must
+	// not block.
 	Done func(A, error)
 
 	deadline time.Time
-	bytes    int // of the request
+	bytes    int // size of the request
 }
 
-// ReadFunc reads one answer, and checks its size before it allocates memory. An error ends the connection. oldest returns
-// the oldest call, for protocols that answer in order.
+// ReadFunc reads one response. It must check the size before allocating memory. An error closes the
+// connection. oldest returns the oldest pending call, for protocols that respond in order.
 type ReadFunc[A any] func(in *bufio.Reader, oldest func() (Call[A], bool)) (id uint32, answer A, err error)
 
-// NewConn starts the reader of a connection. Errors begin with name.
+// NewConn wraps nc and starts its reader goroutine. Errors are prefixed with name.
 func NewConn[A any](nc net.Conn, name string, read ReadFunc[A]) *Conn[A] {
 	c := &Conn[A]{nc: nc, name: name, closed: make(chan struct{}), used: time.Now()}
 	go c.run(read)
 	return c
 }
 
-// Done returns a channel that is closed when the connection has ended, and all calls are done.
+// Done returns a channel that is closed once the connection is closed and all calls have completed.
 func (c *Conn[A]) Done() <-chan struct{} { return c.closed }
 
-// Err returns the reason for the end of the connection, nil while it works.
+// Err returns the reason why the connection was closed, or nil while it is open. The error wraps [ErrClosed],
+// [ErrTimeout], or an error from the network, the ReadFunc or a call's BeforeLastByte.
 func (c *Conn[A]) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.err
 }
 
-// IsIdle reports whether no call is pending, and none was started within d.
+// IsIdle reports whether no call is pending and none was started within the last d.
 func (c *Conn[A]) IsIdle(d time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.pending) == 0 && time.Since(c.used) > d
 }
 
-// Oldest returns when the oldest pending call was started, and the size of its request. ok is false if no call is pending.
+// Oldest returns the start time and request size of the oldest pending call. ok is false if no call is
+// pending.
 func (c *Conn[A]) Oldest() (started time.Time, bytes int, ok bool) {
 	call, ok := c.oldest()
 	return call.deadline.Add(-call.Timeout), call.bytes, ok
 }
 
-// Close ends the connection. Pending calls fail with ErrClosed.
+// Close closes the connection. Pending calls fail with [ErrClosed].
 func (c *Conn[A]) Close() { c.fail(ErrClosed) }
 
-// fail ends the connection. The first error is kept; the reader fails the pending calls with it.
+// fail closes the connection. Only the first error is recorded, and the reader fails the pending calls with
+// it.
 func (c *Conn[A]) fail(err error) {
 	c.mu.Lock()
 	if c.err == nil {
@@ -118,8 +126,11 @@ func (c *Conn[A]) fail(err error) {
 	c.nc.Close()
 }
 
-// Start sends the request that encode appends to buf, and returns when it is written. After an error the request
-// was certainly not sent, and call.Done is never called.
+// Start sends the request that encode appends to buf, and returns once it has been written.
+//
+// It returns the error from encode, or that of [Conn.Err] if the connection is already closed. In both cases
+// the request was definitely not sent and call.Done is never called. A failed write is reported through
+// call.Done instead.
 func (c *Conn[A]) Start(call Call[A], encode func(buf []byte, id uint32) ([]byte, error)) (err error) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -130,7 +141,7 @@ func (c *Conn[A]) Start(call Call[A], encode func(buf []byte, id uint32) ([]byte
 	}
 	call.bytes = len(c.buf)
 	now := time.Now()
-	if err := c.push(call, now); err != nil { // before the write, since the answer may arrive before Write returns
+	if err := c.push(call, now); err != nil { // before the write, because the response may arrive before Write returns
 		return err
 	}
 	deadline := now.Add(call.Timeout)
@@ -143,7 +154,7 @@ func (c *Conn[A]) Start(call Call[A], encode func(buf []byte, id uint32) ([]byte
 	if cap(c.buf) > writeBufferKept {
 		c.buf = nil
 	}
-	if err != nil { // the reader then fails all pending calls, this one included
+	if err != nil { // the reader then fails all pending calls, including this one
 		c.fail(fmt.Errorf("sending %s: %w", call.Name, nameTimeout(err)))
 	}
 	return nil
@@ -173,13 +184,14 @@ func (c *Conn[A]) push(call Call[A], now time.Time) error {
 	c.used, call.deadline = now, now.Add(call.Timeout)
 	c.pending = append(c.pending, call)
 	if len(c.pending) == 1 {
-		c.nc.SetReadDeadline(call.deadline) // fails only if the connection has ended, and then the reader ends too
+		c.nc.SetReadDeadline(call.deadline) // fails only if the connection is closed, in which case the reader exits anyway
 	}
 	return nil
 }
 
-// Await calls start, which starts a call with done as its Done, and waits for the answer. If ctx ends first, the
-// answer is dropped on arrival.
+// Await calls start, which must start a call with done as its Done function, and waits for the response. It
+// returns the error from start or from the call. If ctx is done first, it returns ctx.Err() and the response
+// is dropped when it arrives.
 func Await[A any](ctx context.Context, start func(done func(A, error)) error) (none A, err error) {
 	type result struct {
 		answer A
@@ -197,7 +209,8 @@ func Await[A any](ctx context.Context, start func(done func(A, error)) error) (n
 	}
 }
 
-// run is the connection's reader. When the connection ends, it fails all pending calls, the oldest first.
+// run is the connection's reader goroutine. When the connection closes, it fails all pending calls, oldest
+// first.
 func (c *Conn[A]) run(read ReadFunc[A]) {
 	c.fail(c.readAll(read))
 	c.mu.Lock()
@@ -219,7 +232,7 @@ func (c *Conn[A]) readAll(read ReadFunc[A]) error {
 		}
 		done := c.remove(id)
 		if done == nil {
-			return fmt.Errorf("an answer has the id %d, which no request has", id)
+			return fmt.Errorf("response ID %d matches no pending request", id)
 		}
 		done(answer, nil)
 	}
@@ -234,7 +247,7 @@ func (c *Conn[A]) oldest() (Call[A], bool) {
 	return c.pending[0], true
 }
 
-// remove removes a pending call, and returns its Done. It returns nil if there is no such call.
+// remove removes a pending call and returns its Done function, or nil if there is no such call.
 func (c *Conn[A]) remove(id uint32) func(A, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -244,7 +257,7 @@ func (c *Conn[A]) remove(id uint32) func(A, error) {
 	}
 	done := c.pending[i].Done
 	c.pending = slices.Delete(c.pending, i, i+1)
-	var deadline time.Time // zero for none: an idle connection stays open
+	var deadline time.Time // zero means no deadline, so an idle connection stays open
 	if len(c.pending) > 0 {
 		deadline = c.pending[0].deadline
 	}

@@ -7,18 +7,18 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Closer is a [Conn], or a type that embeds one.
+// Closer is implemented by [Conn] and by types that embed one.
 type Closer interface {
 	Err() error
 	Close()
 	Done() <-chan struct{}
 }
 
-// Redialer keeps one connection, and dials when a caller needs it. The zero value is ready for use.
-// All methods may be called from any goroutine.
+// Redialer maintains a single connection, which it dials on demand. The zero value is ready to use. Redialer
+// is safe for concurrent use.
 type Redialer[C Closer] struct {
 	mu             sync.Mutex
-	last           *attempt[C] // a running or successful dial, or nil
+	last           *attempt[C] // a dial that is in progress or has succeeded, or nil
 	failed, closed bool
 }
 
@@ -29,9 +29,11 @@ type attempt[C Closer] struct {
 	err    error
 }
 
-// Get returns the open connection, or calls dial for a new one. The function dial needs a timeout of its own.
-// Concurrent callers share one dial and its error. The dial continues when ctx ends, so that callers with short
-// timeouts get a connection on a slow link too. After Close the error is ErrClosed.
+// Get returns the open connection, or calls dial to create one. Concurrent callers share a single dial and
+// its error. The dial keeps going after ctx is done, so that callers with short timeouts eventually get a
+// connection even on a slow link. It must therefore have its own timeout.
+//
+// Get returns [ErrClosed] after Close, ctx.Err() if ctx is done first, and otherwise any error from dial.
 func (r *Redialer[C]) Get(ctx context.Context, dial func(context.Context) (C, error)) (none C, err error) {
 	if err := ctx.Err(); err != nil {
 		return none, err
@@ -66,7 +68,8 @@ func (r *Redialer[C]) run(ctx context.Context, a *attempt[C], dial func(context.
 	close(a.ended)
 }
 
-// TakeIf removes and returns the connection if there is one and isStale reports true. The caller closes it.
+// TakeIf removes and returns the connection if there is one and it is stale according to the given function.
+// The caller must close it.
 func (r *Redialer[C]) TakeIf(isStale func(C) bool) (conn C, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -77,14 +80,14 @@ func (r *Redialer[C]) TakeIf(isStale func(C) bool) (conn C, ok bool) {
 	return conn, true
 }
 
-// HasFailed reports whether the last dial that has ended has failed.
+// HasFailed reports whether the most recently completed dial failed.
 func (r *Redialer[C]) HasFailed() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.failed
 }
 
-// Close ends the dial or the connection, and waits for that.
+// Close cancels the dial or closes the connection, and waits for it to finish.
 func (r *Redialer[C]) Close() {
 	r.mu.Lock()
 	a := r.last

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// dialPipe returns a connection whose requests and answers are their id in one byte, and its other end.
-// That end reads all requests.
+// dialPipe returns a connection whose requests and responses consist of a one-byte ID, along with the remote
+// end, which consumes all requests.
 func dialPipe(t *testing.T) (*Conn[byte], net.Conn) {
 	near, far := net.Pipe()
 	go io.Copy(io.Discard, far)
@@ -31,7 +31,8 @@ func call(ctx context.Context, c *Conn[byte]) (byte, error) {
 	})
 }
 
-// A slow call does not delay later ones. Its late answer does no harm after its caller has left.
+// A slow call does not delay later ones, and its response is harmless if it arrives after the caller has
+// given up.
 func TestAnswersInAnyOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, far := dialPipe(t)
@@ -42,7 +43,7 @@ func TestAnswersInAnyOrder(t *testing.T) {
 		}
 		time.AfterFunc(time.Second, func() { far.Write([]byte{2}) })
 		if got, err := call(t.Context(), c); got != 2 || err != nil || c.IsIdle(0) {
-			t.Fatalf("got answer %d and %v, IsIdle is %v; want 2, with the first call pending", got, err, c.IsIdle(0))
+			t.Fatalf("got response %d and %v, IsIdle is %v; want 2, with the first call pending", got, err, c.IsIdle(0))
 		}
 		far.Write([]byte{1})
 		time.Sleep(time.Hour)
@@ -50,11 +51,11 @@ func TestAnswersInAnyOrder(t *testing.T) {
 			t.Fatalf("got %v, IsIdle is %v; want an idle connection", c.Err(), c.IsIdle(time.Minute))
 		}
 		far.Write([]byte{1})
-		<-c.Done() // no request has this id any more
+		<-c.Done() // no request has this ID anymore
 	})
 }
 
-// Abandoned calls don't pile up at a gateway that never answers.
+// Abandoned calls do not pile up when a gateway never responds.
 func TestAbandonedCallEndsConn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := dialPipe(t)
@@ -68,7 +69,8 @@ func TestAbandonedCallEndsConn(t *testing.T) {
 	})
 }
 
-// The server gets the end of a request only when BeforeLastByte has returned, and never after an error.
+// The server receives the last byte of a request only after BeforeLastByte has returned, and never if it
+// returned an error.
 func TestBeforeLastByte(t *testing.T) {
 	for want, verdict := range map[string]error{"request": nil, "reques": errors.New("withdrawn")} {
 		synctest.Test(t, func(t *testing.T) {
@@ -87,12 +89,12 @@ func TestBeforeLastByte(t *testing.T) {
 				t.Errorf("before the decision the server got %q, want all but the last byte", got)
 			}
 			decided <- verdict
-			rest, _ := io.ReadAll(far) // until the error or the timeout ends the connection
+			rest, _ := io.ReadAll(far) // until the error or the timeout closes the connection
 			if got = append(got, rest...); string(got) != want {
 				t.Errorf("the server got %q, want %q", got, want)
 			}
 			if err := <-result; verdict != nil && !errors.Is(err, verdict) {
-				t.Errorf("the call ended with %v, want %v", err, verdict)
+				t.Errorf("the call completed with %v, want %v", err, verdict)
 			}
 		})
 	}
@@ -129,8 +131,8 @@ func TestRedialer(t *testing.T) {
 			t.Error("HasFailed is false after a failed dial")
 		}
 		get("a short timeout", 600*time.Millisecond, context.DeadlineExceeded, 2)
-		get("the dial has continued", 600*time.Millisecond, nil, 2).Close()
-		c := get("the connection has ended", time.Hour, nil, 3)
+		get("the dial continued", 600*time.Millisecond, nil, 2).Close()
+		c := get("the connection was closed", time.Hour, nil, 3)
 		if old, ok := r.TakeIf(func(*Conn[byte]) bool { return true }); !ok || old != c || c.Err() != nil || r.HasFailed() {
 			t.Errorf("TakeIf: got %v, error %v, HasFailed %v; want the open connection", ok, c.Err(), r.HasFailed())
 		}
@@ -143,7 +145,7 @@ func TestRedialer(t *testing.T) {
 	})
 }
 
-// Close ends a running dial, and closes a connection that it still returns.
+// Close cancels a dial in progress and closes the connection if the dial still returns one.
 func TestCloseDuringDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r Redialer[*Conn[byte]]

@@ -7,10 +7,10 @@ import (
 	"cistern/gossip/base/atomicfile"
 )
 
-// KeysMax limits the keys of a file. While a site changes its key, the file has two.
+// KeysMax is the maximum number of keys in a key file. During a key rotation the file holds two.
 const KeysMax = 4
 
-// Load reads the newest key of a file. It refuses files that other users can read.
+// Load returns the newest key in a key file. It returns the same errors as [LoadAll].
 func Load(path string) (Key, error) {
 	keys, err := LoadAll(path)
 	if err != nil {
@@ -19,7 +19,10 @@ func Load(path string) (Key, error) {
 	return keys[0], nil
 }
 
-// LoadAll reads all keys of a file, the newest first. There is at least one.
+// LoadAll returns all keys in a key file, newest first. There is always at least one.
+//
+// It fails if the file is malformed or other users can read it. Other errors come from the file system, such
+// as fs.ErrNotExist.
 func LoadAll(path string) ([]Key, error) {
 	text, err := format.Read(path)
 	if err != nil {
@@ -32,7 +35,7 @@ func LoadAll(path string) ([]Key, error) {
 	return keys, nil
 }
 
-// parseAll reads a text with one key in each line.
+// parseAll parses text that has one key per line.
 func parseAll(text string) (keys []Key, err error) {
 	for line := range strings.Lines(strings.TrimSpace(text)) {
 		k, err := Parse(line)
@@ -42,17 +45,19 @@ func parseAll(text string) (keys []Key, err error) {
 		keys = append(keys, k)
 	}
 	if len(keys) == 0 || len(keys) > KeysMax {
-		return nil, fmt.Errorf("%d keys, one a line; allowed are 1 to %d", len(keys), KeysMax)
+		return nil, fmt.Errorf("found %d keys, want 1 to %d, one per line", len(keys), KeysMax)
 	}
 	return keys, nil
 }
 
-// Add generates a key and adds it to a file, as the newest one. A gateway can connect to all gateways that have one of
-// its keys.
+// Add generates a key and adds it to a key file as the newest one. A gateway can connect to any gateway with
+// which it shares a key.
+//
+// Add fails if the file already holds KeysMax keys. Other errors come from [LoadAll] or the file system.
 func Add(path string) (added Key, err error) {
 	keys, err := LoadAll(path)
 	if err == nil && len(keys) == KeysMax {
-		err = fmt.Errorf("site key: %s has %d keys already; remove the old ones first", path, KeysMax)
+		err = fmt.Errorf("site key: %s already has %d keys; remove the old ones first", path, KeysMax)
 	}
 	if err == nil {
 		added, err = Generate()
@@ -63,8 +68,8 @@ func Add(path string) (added Key, err error) {
 	return added, replace(path, append([]Key{added}, keys...))
 }
 
-// Drop removes all keys but the newest from a file. It returns the newest key and the number of removed ones. If the file
-// has only one key, both are zero.
+// Drop removes all but the newest key from a key file. It returns the newest key and the number of keys
+// removed, or zero values if the file has only one key. Errors come from [LoadAll] or the file system.
 func Drop(path string) (kept Key, dropped int, err error) {
 	keys, err := LoadAll(path)
 	if err != nil || len(keys) == 1 {
@@ -84,6 +89,7 @@ func replace(path string, keys []Key) error {
 	return nil
 }
 
-// Save writes the key to a new file with mode 0600, atomically. It does not overwrite a file, since a lost key has to be
-// replaced on every gateway.
+// Save atomically writes the key to a new file with mode 0600. It never overwrites a file, because a lost key
+// has to be replaced on every gateway. The error wraps fs.ErrExist if the file exists; other errors come from
+// the file system.
 func (k Key) Save(path string) error { return format.Create(path, k.encode()) }

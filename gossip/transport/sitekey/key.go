@@ -1,22 +1,22 @@
 // Package sitekey authenticates the gateways of a site.
 //
-// All gateways of a site have the same [Key], a secret of 32 bytes. A machine without it is
-// refused in the TLS handshake. There is no registration and no certificate to renew, since
-// gateways run for years, often without a clock.
+// All gateways of a site share the same [Key], a 32-byte secret. A host that does not have it is rejected
+// during the TLS handshake. There is no enrollment and there are no certificates to renew, because gateways
+// run for years, often without a clock.
 //
-// HKDF derives the other secrets from the key, each with its own label:
+// All other secrets are derived from the key with HKDF (RFC 5869), each with its own label:
 //
 //	site key ─┬─ Gossip       the key that encrypts gossip
-//	          ├─ Seal         encrypts settings that come through the centre
+//	          ├─ Seal         encrypts site config that is sent via the upstream
 //	          ├─ Fingerprint  not secret: shown to operators, and sent by mDNS
 //	          └─ a certificate authority (Ed25519)
 //	               └─ TLS     mutual TLS 1.3, a new certificate per process
 //
-// Every gateway derives the same certificate authority and signs its own certificate. A
-// gateway chooses the name in it, so a gateway could use the name of another one.
+// Every gateway derives the same certificate authority (CA) and signs its own certificate. It chooses the
+// name in that certificate itself, so one gateway could impersonate another.
 //
-// Certificates are valid from 1970 to 9999, and are checked at a fixed time. So wrong clocks
-// don't matter. To exclude a stolen gateway, change the key of the others.
+// Certificates are valid from 1970 to 9999 and are verified against a fixed time, so an incorrect clock does
+// not matter. To lock out a stolen gateway, rotate the key on the others.
 package sitekey
 
 import (
@@ -33,33 +33,34 @@ import (
 	"cistern/gossip/base/keyfile"
 )
 
-// Key is the secret of a site. fmt and JSON print a placeholder instead of it; only Save and Line reveal it.
+// Key is a site's shared secret. Formatting it with fmt or JSON yields a placeholder; only Save and Line
+// reveal it.
 type Key [32]byte
 
-// ErrKeysDiffer means that the other gateway has another site key.
+// ErrKeysDiffer means that the other gateway has a different site key.
 var ErrKeysDiffer = errors.New("the site keys differ")
 
 var format = keyfile.Format{Name: "site key", Prefix: "cistern-site-key-1:", Bytes: len(Key{})}
 
 const salt = "cistern site key 1"
 
-// Generate returns a new key.
+// Generate returns a new random key. Errors come from crypto/rand.
 func Generate() (Key, error) {
 	var k Key
 	_, err := rand.Read(k[:])
 	return k, err
 }
 
-// Gossip returns the 32 bytes that encrypt gossip (AES-256).
+// Gossip returns the 32-byte AES-256 key that encrypts gossip.
 func (k Key) Gossip() []byte { return k.derive("gossip", 32) }
 
-// Salt returns the 32 bytes from which the gateways make the password salts of users that do not exist.
+// Salt returns the 32 bytes from which gateways derive password salts for users that do not exist.
 func (k Key) Salt() []byte { return k.derive("salt", 32) }
 
-// Fingerprint returns a short hash that identifies the key and does not reveal it.
+// Fingerprint returns a short hash that identifies the key without revealing it.
 func (k Key) Fingerprint() string { return hex.EncodeToString(k.derive("fingerprint", 8)) }
 
-// MarkLen is the length of a prefix of Fingerprint that identifies one of the few keys of a site.
+// MarkLen is the length of a Fingerprint prefix that is enough to distinguish the few keys of one site.
 const MarkLen = 8
 
 // Equal compares two keys in constant time.
@@ -68,24 +69,25 @@ func (k Key) Equal(o Key) bool { return subtle.ConstantTimeCompare(k[:], o[:]) =
 func (k Key) derive(label string, n int) []byte {
 	b, err := hkdf.Key(sha256.New, k[:], []byte(salt), label, n)
 	if err != nil {
-		panic("sitekey: " + err.Error()) // not reached: n is a constant below the limit of HKDF
+		panic("sitekey: " + err.Error()) // unreachable: n is a constant below the HKDF limit
 	}
 	return b
 }
 
-// Format prints a placeholder, for every verb of fmt.
+// Format implements fmt.Formatter. It prints a placeholder for every verb.
 func (Key) Format(s fmt.State, _ rune) { fmt.Fprint(s, "[site key]") }
 
-// MarshalText returns a placeholder, for JSON logs.
+// MarshalText returns a placeholder, which keeps the key out of JSON logs.
 func (Key) MarshalText() ([]byte, error) { return []byte("[site key]"), nil }
 
 // encode returns the line for the key file.
 func (k Key) encode() string { return format.Encode(k[:]) + "\n" }
 
-// Line returns the content of a key file with this key.
+// Line returns the contents of a key file that holds only this key.
 func (k Key) Line() []byte { return []byte(k.encode()) }
 
-// Parse reads a key from a line of the key file.
+// Parse parses one line of a key file. It returns an error if the line is not a site key or has been
+// truncated or altered.
 func Parse(line string) (Key, error) {
 	b, err := format.Decode(line)
 	if err != nil {
@@ -94,17 +96,19 @@ func Parse(line string) (Key, error) {
 	return Key(b), nil
 }
 
-// Seal encrypts and authenticates a message that others carry to the site (AES-256-GCM with a random nonce).
+// Seal encrypts and authenticates a message that third parties relay to the site. It uses AES-256-GCM with a
+// random nonce.
 func (k Key) Seal(message []byte) []byte { return k.aead().Seal(nil, nil, message, nil) }
 
-// Open returns the message that Seal has encrypted. ok is false if it was changed, or sealed with another key.
+// Open decrypts a message that was encrypted by Seal. ok is false if the message was modified or sealed with
+// a different key.
 func (k Key) Open(sealed []byte) (message []byte, ok bool) {
 	message, err := k.aead().Open(nil, nil, sealed, nil)
 	return message, err == nil
 }
 
 func (k Key) aead() cipher.AEAD {
-	block, _ := aes.NewCipher(k.derive("seal", 32)) // the size is valid
-	aead, _ := cipher.NewGCMWithRandomNonce(block)  // the block is AES
+	block, _ := aes.NewCipher(k.derive("seal", 32)) // cannot fail: the key size is valid
+	aead, _ := cipher.NewGCMWithRandomNonce(block)  // cannot fail: the cipher is AES
 	return aead
 }

@@ -35,19 +35,19 @@ func TestSaveAndLoad(t *testing.T) {
 	}
 	got, err := Load(path)
 	if err != nil || !got.Equal(k) {
-		t.Fatalf("Load returned another key, or an error: %v", err)
+		t.Fatalf("Load returned a different key or an error: %v", err)
 	}
 	if st, _ := os.Stat(path); st.Mode().Perm() != 0o600 {
 		t.Errorf("mode %04o, want 0600", st.Mode().Perm())
 	}
 	if entries, _ := os.ReadDir(filepath.Dir(path)); len(entries) != 1 {
-		t.Errorf("%d files in the folder, want 1", len(entries))
+		t.Errorf("%d files in the directory, want 1", len(entries))
 	}
 	if err := generate(t).Save(path); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("second Save: %v, want fs.ErrExist", err)
 	}
 	if again, _ := Load(path); !again.Equal(k) {
-		t.Error("the second Save has changed the key")
+		t.Error("the second Save changed the key")
 	}
 }
 
@@ -65,7 +65,7 @@ func TestLoadChecksMode(t *testing.T) {
 		}
 	}
 	if _, err := Load(t.TempDir()); err == nil {
-		t.Error("Load accepted a folder")
+		t.Error("Load accepted a directory")
 	}
 }
 
@@ -110,7 +110,7 @@ func TestAddAndDrop(t *testing.T) {
 func TestParseRefusesDamage(t *testing.T) {
 	line := generate(t).encode()
 	if _, err := Parse(" " + strings.TrimSpace(line) + "\r\n"); err != nil {
-		t.Errorf("white space around it: %v", err)
+		t.Errorf("with surrounding white space: %v", err)
 	}
 	for name, bad := range map[string]string{
 		"empty":         "",
@@ -135,7 +135,7 @@ func TestKeyIsNotPrinted(t *testing.T) {
 	out := fmt.Sprintf("%v %x %s %d %#v %+v %s", k, k, k, k, k, struct{ Key Key }{k}, j)
 	for _, secret := range []string{fmt.Sprintf("%x", k[:8]), fmt.Sprintf("%d", k[0:4]), "cistern-site-key"} {
 		if strings.Contains(out, strings.Trim(secret, "[]")) {
-			t.Errorf("the output has the secret %q: %s", secret, out)
+			t.Errorf("the output contains the secret %q: %s", secret, out)
 		}
 	}
 }
@@ -146,9 +146,9 @@ func TestDerivedSecrets(t *testing.T) {
 		t.Error("two keys derive the same secrets")
 	}
 	if len(a.Gossip()) != 32 || !bytes.Equal(a.Gossip(), a.Gossip()) {
-		t.Error("the gossip key has to have 32 bytes and to be deterministic")
+		t.Error("the gossip key must be 32 bytes long and deterministic")
 	}
-	// Derived values must never change: gateways of different versions have to connect.
+	// Derived values must never change, because gateways that run different versions must be able to connect.
 	if got := (Key{1, 2, 3}).Fingerprint(); got != "9b518a46b824d4c3" {
 		t.Errorf("got fingerprint %s, want 9b518a46b824d4c3", got)
 	}
@@ -163,17 +163,17 @@ func TestAuthorityIsDeterministic(t *testing.T) {
 	b, _, _ := k.authority()
 	other, _, _ := generate(t).authority()
 	if !bytes.Equal(a.Raw, b.Raw) {
-		t.Error("one key has two authorities")
+		t.Error("the same key produced two different CAs")
 	}
 	if bytes.Equal(a.Raw, other.Raw) {
-		t.Error("two keys have one authority")
+		t.Error("two keys produced the same CA")
 	}
 	if !a.NotBefore.Equal(validFrom) || !a.NotAfter.Equal(validTo) {
 		t.Errorf("valid from %v to %v, want %v to %v", a.NotBefore, a.NotAfter, validFrom, validTo)
 	}
 }
 
-// handshake connects client and server, and returns both ends and their errors.
+// handshake connects client and server and returns both ends and their errors.
 func handshake(t *testing.T, client, server *tls.Config) (c, s *tls.Conn, cErr, sErr error) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -201,7 +201,7 @@ func handshake(t *testing.T, client, server *tls.Config) (c, s *tls.Conn, cErr, 
 	raw.SetDeadline(time.Now().Add(await.Limit))
 	c = tls.Client(raw, client)
 	if cErr = c.Handshake(); cErr == nil {
-		c.Write([]byte("x")) // TLS 1.3: the client is done before the server has checked its certificate
+		c.Write([]byte("x")) // in TLS 1.3 the client finishes before the server has verified its certificate
 	}
 	return c, s, cErr, <-done
 }
@@ -262,8 +262,8 @@ func TestKeysDiffer(t *testing.T) {
 	})
 }
 
-// Gateways with a wrong clock can connect. Certificates are checked for a fixed time, and would be valid
-// for any other.
+// Gateways with an incorrect clock can connect. Certificates are verified at a fixed time and would also be
+// valid at any other.
 func TestWrongClock(t *testing.T) {
 	k := generate(t)
 	for _, now := range []time.Time{time.Unix(1, 0), time.Date(9998, 1, 1, 0, 0, 0, 0, time.UTC)} {
@@ -302,7 +302,7 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, line string) {
 		if k, err := Parse(line); err == nil {
 			if again, err := Parse(k.encode()); err != nil || again != k {
-				t.Fatal("Parse(encode(key)) returned another key")
+				t.Fatal("Parse(encode(key)) returned a different key")
 			}
 		}
 	})

@@ -14,21 +14,21 @@ import (
 	"time"
 )
 
-// NameBytesMax limits the name of a gateway. The name is in its certificate.
+// NameBytesMax is the maximum length of a gateway name, which appears in the gateway's certificate.
 const NameBytesMax = 63
 
-// serverName is in every certificate, beside the gateway's name. Gateways are dialed by address, and TLS checks the
-// certificate for this name.
+// serverName appears in every certificate alongside the gateway's name. Gateways are dialed by address, so
+// TLS verifies the certificate against this name.
 const serverName = "gateway.cistern.internal"
 
 var (
 	validFrom = time.Unix(0, 0).UTC()
 	validTo   = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
-	// checkedAt is the time for which certificates are checked, instead of the clock.
+	// checkedAt is the time at which certificates are verified, in place of the system clock.
 	checkedAt = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 )
 
-// CheckName returns an error if a gateway can't have this name.
+// CheckName returns an error if name is not a valid gateway name.
 func CheckName(name string) error {
 	bad := name == "" || len(name) > NameBytesMax || name == serverName || strings.Contains(name, "..") ||
 		strings.Trim(name, ".-") != name
@@ -36,13 +36,13 @@ func CheckName(name string) error {
 		bad = bad || !strings.ContainsRune("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-", r)
 	}
 	if bad {
-		return fmt.Errorf("gateway name %q: needs 1 to %d of A-Z a-z 0-9 . _ - and neither dot nor dash at its ends", name, NameBytesMax)
+		return fmt.Errorf("gateway name %q: must be 1 to %d characters from A-Z a-z 0-9 . _ - and must not start or end with a dot or dash", name, NameBytesMax)
 	}
 	return nil
 }
 
-// TLS returns the configuration for a gateway with the given name, as client and as server: TLS 1.3 with certificates of this
-// site on both sides.
+// TLS returns the client and server configuration for the gateway with the given name. It requires TLS 1.3
+// with certificates from this site on both sides. TLS fails if [CheckName] rejects the name.
 func (k Key) TLS(name string) (*tls.Config, error) {
 	_, own, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -51,8 +51,9 @@ func (k Key) TLS(name string) (*tls.Config, error) {
 	return k.TLSOf(name, own)
 }
 
-// TLSOf is like TLS, with a certificate for the owner of a private key. TLS signs each handshake with that key, so it proves
-// on every connection that this side has the key. PeerKey returns the public key at the other side.
+// TLSOf is like [Key.TLS] but issues the certificate for the given private key. Every handshake is signed
+// with that key, which proves on each connection that this side holds it. The peer obtains the public key
+// from [PeerKey].
 func (k Key) TLSOf(name string, own ed25519.PrivateKey) (*tls.Config, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
@@ -63,7 +64,7 @@ func (k Key) TLSOf(name string, own ed25519.PrivateKey) (*tls.Config, error) {
 	}
 	cert, err := issue(name, own, ca, caKey)
 	if err != nil {
-		return nil, fmt.Errorf("site key: certificate of %s: %w", name, err)
+		return nil, fmt.Errorf("site key: certificate for %s: %w", name, err)
 	}
 	pool := x509.NewCertPool()
 	pool.AddCert(ca)
@@ -75,13 +76,13 @@ func (k Key) TLSOf(name string, own ed25519.PrivateKey) (*tls.Config, error) {
 		ClientCAs:    pool,
 		ClientAuth:   tls.RequireAndVerifyClientCert,
 		Time:         func() time.Time { return checkedAt },
-		// A resumed session would stay valid after a change of the key.
+		// A resumed session would remain valid after a key rotation.
 		SessionTicketsDisabled: true,
 	}, nil
 }
 
-// authority returns the site's certificate authority. Ed25519 signatures are deterministic, so all gateways derive the
-// same bytes.
+// authority returns the site's CA. Ed25519 signatures are deterministic, so all gateways derive the same
+// bytes.
 func (k Key) authority() (*x509.Certificate, ed25519.PrivateKey, error) {
 	private := ed25519.NewKeyFromSeed(k.derive("certificate authority", ed25519.SeedSize))
 	template := &x509.Certificate{
@@ -102,14 +103,14 @@ func (k Key) authority() (*x509.Certificate, ed25519.PrivateKey, error) {
 	return ca, private, err
 }
 
-// issue returns a new certificate for the owner of a private key.
+// issue returns a new certificate for the given private key.
 func issue(name string, own ed25519.PrivateKey, ca *x509.Certificate, caKey ed25519.PrivateKey) (*tls.Certificate, error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 120))
 	if err != nil {
 		return nil, err
 	}
 	template := &x509.Certificate{
-		SerialNumber: serial.Add(serial, big.NewInt(2)), // 1 is the authority's
+		SerialNumber: serial.Add(serial, big.NewInt(2)), // serial number 1 belongs to the CA
 		Subject:      pkix.Name{CommonName: name},
 		DNSNames:     []string{name, serverName},
 		NotBefore:    validFrom,
@@ -133,8 +134,8 @@ func PeerName(s tls.ConnectionState) string {
 	return s.PeerCertificates[0].DNSNames[0]
 }
 
-// PeerKey returns the public key in the peer's certificate. The handshake has proved that the peer has the private key. PeerKey
-// returns nil for a peer without a valid certificate.
+// PeerKey returns the public key in the peer's certificate, or nil if the peer has no valid certificate. The
+// handshake has proved that the peer holds the matching private key.
 func PeerKey(s tls.ConnectionState) ed25519.PublicKey {
 	if len(s.VerifiedChains) == 0 {
 		return nil
@@ -143,7 +144,8 @@ func PeerKey(s tls.ConnectionState) ed25519.PublicKey {
 	return key
 }
 
-// Explain returns ErrKeysDiffer if err is the failure of a handshake between different site keys, otherwise err.
+// Explain returns [ErrKeysDiffer] if err is a handshake failure caused by different site keys. Otherwise it
+// returns err.
 func Explain(err error) error {
 	if _, isUnknown := errors.AsType[x509.UnknownAuthorityError](err); isUnknown || refusedByPeer(err) {
 		return ErrKeysDiffer
@@ -151,8 +153,8 @@ func Explain(err error) error {
 	return err
 }
 
-// refusedByPeer reports whether err is the TLS alert of a peer that refused our certificate. crypto/tls does not export
-// its type.
+// refusedByPeer reports whether err is the TLS alert from a peer that rejected our certificate. It matches
+// the text because crypto/tls does not export the type.
 func refusedByPeer(err error) bool {
 	var op *net.OpError
 	if !errors.As(err, &op) || op.Op != "remote error" {

@@ -1,4 +1,4 @@
-// Package ingesttest appends single records for the tests of other packages.
+// Package ingesttest helps tests in other packages append single records.
 package ingesttest
 
 import (
@@ -9,12 +9,12 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// Appender is an ingest.Accumulator, or stands before one.
+// Appender is an ingest.Accumulator or a wrapper around one.
 type Appender interface {
 	Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
 }
 
-// Append appends a record, and waits until it is confirmed or refused.
+// Append appends a record and waits until it is acknowledged or rejected.
 func Append(ctx context.Context, to Appender, p metadata.PartitionID, r batch.Record) error {
 	done := make(result, 1)
 	if err := to.Append(ctx, p, &r, done, 0); err != nil {

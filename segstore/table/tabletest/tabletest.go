@@ -1,7 +1,7 @@
-// Package tabletest runs the gateways of a site in one process, for tests of tables. Begin with [New].
+// Package tabletest runs the gateways of a site in one process, for testing tables. Start with [New].
 //
-// Stores, replication and tables are real. Instead of the quorum and the network there are function calls without
-// delay. Use it with testing/synctest.
+// Stores, replication and tables are real. The quorum and the network are replaced by direct function calls.
+// Use it with testing/synctest.
 package tabletest
 
 import (
@@ -32,7 +32,7 @@ type Site struct {
 	image *metadata.Image
 }
 
-// Gateway is one gateway of a Site. Its fields change when it starts.
+// Gateway is one gateway of a Site. Its fields are replaced each time it starts.
 type Gateway struct {
 	Name     string
 	Table    *table.Table
@@ -44,7 +44,7 @@ type Gateway struct {
 	isCut bool   // the gateway can't reach the others
 }
 
-// New returns a site with running gateways. c must have the Name of the table, and can have BytesMax and Choose.
+// New returns a site with running gateways. c must set the table's Name and may set BytesMax and Choose.
 func New(t testing.TB, gateways int, c table.Config) *Site {
 	s := &Site{t: t, config: c, image: metadata.NewImage()}
 	for i := range gateways {
@@ -53,7 +53,7 @@ func New(t testing.TB, gateways int, c table.Config) *Site {
 		s.Start(g)
 	}
 	stream := table.Stream(c.Name)
-	stream.Codec = metadata.CodecNone // encoders are pooled, and can't be used in another synctest bubble
+	stream.Codec = metadata.CodecNone // encoders are pooled and can't be shared across synctest bubbles
 	if r := s.Propose(metadata.Change{PutStream: &metadata.PutStream{Config: stream}}); r.Err() != nil {
 		t.Fatal(r.Err())
 	}
@@ -67,13 +67,13 @@ func (s *Site) Close() {
 			s.Stop(g)
 		}
 	}
-	time.Sleep(time.Minute) // until the last requests have ended
+	time.Sleep(time.Minute) // let the last requests finish
 }
 
-// IsOn reports whether the gateway runs.
+// IsOn reports whether the gateway is running.
 func (g *Gateway) IsOn() bool { return g.stop != nil }
 
-// Partition returns the id of the table's partition.
+// Partition returns the ID of the table's partition.
 func (s *Site) Partition() metadata.PartitionID {
 	return metadata.PartitionID{Stream: metadata.TablePrefix + s.config.Name}
 }
@@ -85,7 +85,7 @@ func (s *Site) Image() *metadata.Image {
 	return s.image
 }
 
-// Propose changes the metadata of the site, and applies it on all running gateways that are not cut off.
+// Propose changes the site's metadata and applies it on all running gateways that are not cut off.
 func (s *Site) Propose(c metadata.Change) metadata.Result {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -99,14 +99,14 @@ func (s *Site) Propose(c metadata.Change) metadata.Result {
 	return r
 }
 
-// apply applies the metadata of the site on a gateway. mu is held.
+// apply applies the site's metadata on a gateway. s.mu must be held.
 func (s *Site) apply(g *Gateway) {
 	if err := g.Replicas.Apply(s.image); err != nil {
 		s.t.Error(err)
 	}
 }
 
-// Decide makes the changes that the controller finds due.
+// Decide applies the changes that the controller considers due.
 func (s *Site) Decide() {
 	var live []controller.Liveness
 	for _, g := range s.Gateways {
@@ -117,7 +117,7 @@ func (s *Site) Decide() {
 	}
 }
 
-// Start starts a gateway, and registers it.
+// Start starts and registers a gateway.
 func (s *Site) Start(g *Gateway) {
 	must := func(err error) {
 		if err != nil {
@@ -167,12 +167,12 @@ func (s *Site) register(g *Gateway) {
 // Stop stops a gateway.
 func (s *Site) Stop(g *Gateway) { s.end(g, g.disk) }
 
-// Crash cuts the power of a gateway. seed selects the unsynced writes that are on its disk after that.
+// Crash cuts a gateway's power. seed selects which unsynced writes survive on its disk.
 func (s *Site) Crash(g *Gateway, seed uint64) {
 	s.end(g, g.disk.Crash(seed, vfstest.Tear{Unsynced: vfstest.Mixed}))
 }
 
-// end stops a gateway, and replaces its disk.
+// end stops a gateway and replaces its disk.
 func (s *Site) end(g *Gateway, after *vfstest.PowerCut) {
 	s.mu.Lock()
 	stop := g.stop
@@ -188,7 +188,7 @@ func (s *Site) fence(g *Gateway) {
 	s.Propose(metadata.Change{Fence: &metadata.Fence{Node: m.ID, Incarnation: m.Incarnation}})
 }
 
-// Cut cuts a gateway off from the others, and fences it.
+// Cut disconnects a gateway from the others and fences it.
 func (s *Site) Cut(g *Gateway) {
 	s.mu.Lock()
 	g.isCut = true
@@ -196,7 +196,7 @@ func (s *Site) Cut(g *Gateway) {
 	s.fence(g)
 }
 
-// Heal ends a Cut.
+// Heal reverses a Cut.
 func (s *Site) Heal(g *Gateway) {
 	s.mu.Lock()
 	g.isCut = false
@@ -205,13 +205,13 @@ func (s *Site) Heal(g *Gateway) {
 	s.register(g)
 }
 
-// peers sends the requests of one gateway to the others.
+// peers sends one gateway's requests to the others.
 type peers struct {
 	s    *Site
 	from *Gateway
 }
 
-// at returns a gateway, or nil if it can't be reached.
+// at returns a gateway's replica manager, or nil if the gateway is unreachable.
 func (p *peers) at(to metadata.NodeID) *replica.Manager {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
@@ -233,7 +233,7 @@ func (p *peers) Propose(_ context.Context, c metadata.Change) (metadata.Result, 
 	return p.s.Propose(c), nil
 }
 
-// Fetch implements replica.Peers, as Recall, Read and Produce do.
+// Fetch and the methods that follow implement replica.Peers.
 func (p *peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchAnswer, error) {
 	m := p.at(to.ID)
 	if m == nil {

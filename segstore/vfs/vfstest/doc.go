@@ -1,4 +1,3 @@
-// Package vfstest has file systems for tests and benchmarks: [PowerCut] loses or tears
-// unsynced writes, [Faulty] returns errors, and [SlowCard] is as slow as a memory
-// card.
+// Package vfstest provides file systems for tests and benchmarks. [PowerCut] loses or tears unsynced writes,
+// [Faulty] injects errors, and [SlowCard] is as slow as an SD card.
 package vfstest

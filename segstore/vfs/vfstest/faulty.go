@@ -9,10 +9,10 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Op is a kind of operation, for Rule.
+// Op is a kind of operation that a Rule can match.
 type Op string
 
-// The operations that Faulty can make fail.
+// Operations that Faulty can fail.
 const (
 	OpCreate  Op = "create"
 	OpOpen    Op = "open" // Open and OpenRead
@@ -23,20 +23,19 @@ const (
 	OpSync    Op = "sync"
 )
 
-// Rule selects operations that fail.
+// Rule selects operations that should fail.
 type Rule struct {
 	Op   Op
-	Path string // a pattern for filepath.Match, compared with the base name; "" matches all
-	Fail int    // the number of operations that fail; 0: all
-	Err  error  // such as syscall.ENOSPC or EROFS; nil: EIO
+	Path string // filepath.Match pattern for the base name; "" matches everything
+	Fail int    // number of operations to fail; 0 means all
+	Err  error  // such as syscall.ENOSPC or EROFS; defaults to EIO
 }
 
-// Faulty returns errors for the operations that its rules select. It passes all others
-// to the file system below.
+// Faulty fails the operations that its rules select and passes all others to the underlying file system.
 //
-// A failed Sync has the same effect as on Linux: writes since the last successful Sync
-// never reach the device. Reads still return them until DropCache, and the next Sync
-// succeeds. That works only if the file system below is a PowerCut.
+// A failed Sync has the same effect as on Linux: writes since the last successful Sync never reach the
+// device, yet reads still return them until DropCache, and the next Sync succeeds. This is simulated only if
+// the underlying file system is a PowerCut.
 type Faulty struct {
 	vfs.FS
 
@@ -44,7 +43,7 @@ type Faulty struct {
 	rules []*Rule
 }
 
-// NewFaulty returns a Faulty without rules over under.
+// NewFaulty returns a Faulty that wraps under and has no rules.
 func NewFaulty(under vfs.FS) *Faulty { return &Faulty{FS: under} }
 
 // Inject adds a rule. If several rules match an operation, the oldest applies.
@@ -64,7 +63,7 @@ func (f *Faulty) Clear() {
 	f.rules = nil
 }
 
-// fail returns the error of the rule that matches an operation, nil if none does.
+// fail returns the error of the rule that matches an operation, or nil if none does.
 func (f *Faulty) fail(op Op, name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -105,7 +104,7 @@ func (f *Faulty) open(op Op, under func(string) (vfs.File, error), name string) 
 	return &faultyFile{File: file, faulty: f, name: name}, nil
 }
 
-// Rename implements vfs.FS. Rules are compared with the new name.
+// Rename implements vfs.FS. Rules are matched against the new name.
 func (f *Faulty) Rename(from, to string) error {
 	if err := f.fail(OpRename, to); err != nil {
 		return err
@@ -121,7 +120,7 @@ func (f *Faulty) SyncDir(dir string) error {
 	return f.FS.SyncDir(dir)
 }
 
-// faultyFile is one open file.
+// faultyFile is an open file of a Faulty.
 type faultyFile struct {
 	vfs.File
 	faulty *Faulty

@@ -46,13 +46,13 @@ func TestEveryOperationCanFail(t *testing.T) {
 		faulty.Clear()
 	}
 	if under.Ops() != before {
-		t.Error("a failed operation reached the file system below")
+		t.Error("a failed operation reached the underlying file system")
 	}
 	wantErr(t, "write after Clear", calls[OpWrite](), nil)
 }
 
-// After a failed Sync, reads still return the new bytes and the next Sync succeeds, as on
-// Linux. But the device never gets the bytes.
+// As on Linux, after a failed Sync reads still return the new bytes and the next Sync succeeds, but the bytes
+// never reach the device.
 func TestFailedSyncLosesWrites(t *testing.T) {
 	under := durableFile(t, "old")
 	faulty := NewFaulty(under)
@@ -68,7 +68,7 @@ func TestFailedSyncLosesWrites(t *testing.T) {
 	wantErr(t, "second sync", f.Sync(), nil)
 	wantOutcomes(t, outcomes(t, under, "f", Tear{512, Lost}), "old")
 	wantOutcomes(t, outcomes(t, under, "f", Tear{512, Kept}), "old")
-	// The device may have got the bytes before the error.
+	// The device may have received the bytes before the error.
 	wantOutcomes(t, outcomes(t, under, "f", Tear{512, Mixed}), "old", "new")
 
 	wantErr(t, "drop cache", f.DropCache(), nil)

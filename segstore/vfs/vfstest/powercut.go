@@ -13,8 +13,8 @@ import (
 // ErrPowerCut is returned by all operations after the power cut.
 var ErrPowerCut = errors.New("power cut")
 
-// PowerCut is a file system in memory that loses unsynced writes in a power cut. CutAfter
-// sets the moment of the cut. Crash returns the file system after it:
+// PowerCut is an in-memory file system that loses unsynced writes when the power is cut. CutAfter sets the
+// moment of the cut, and Crash returns the file system as it is afterward:
 //
 //	p := vfstest.NewPowerCut()
 //	p.CutAfter(17)
@@ -22,28 +22,27 @@ var ErrPowerCut = errors.New("power cut")
 //	after := p.Crash(seed, vfstest.Tear{Sector: 512, Unsynced: vfstest.Mixed})
 //	check(after)
 //
-// It guarantees only what package vfs assumes of devices. Tear selects how other writes
-// are lost. The same operations, seed and Tear always give the same result. Renaming is
-// atomic, as on every file system with a journal: after a crash the file has either the
-// old or the new name.
+// It guarantees only what package vfs assumes about devices. Tear selects how all other writes are lost. The
+// same operations, seed and Tear always give the same result. Renames are atomic, as on any journaling file
+// system, so after a crash a file has either its old or its new name.
 type PowerCut struct {
 	mu       sync.Mutex
 	ops      int64  // number of mutating operations so far
 	cutAfter int64  // number of mutating operations that succeed
-	cutAt    string // the operation that was cut, "" while the power is on
+	cutAt    string // the operation that was interrupted, or "" while the power is on
 	before   func(op string, crash Crash)
 
-	names   map[string]*inode // for processes
-	durable map[string]*inode // on the device
-	changes []nameChange      // from durable to names, oldest first
+	names   map[string]*inode // the names as processes see them
+	durable map[string]*inode // the names as stored on the device
+	changes []nameChange      // the changes that lead from durable to names, oldest first
 	locks   map[string]bool
 }
 
 // capacity is the size of a PowerCut in bytes.
 const capacity = 1 << 30
 
-// NewPowerCut returns an empty file system. Its root, "/", and the working
-// folder, ".", exist.
+// NewPowerCut returns an empty file system in which only the root, "/", and the working directory, ".",
+// exist.
 func NewPowerCut() *PowerCut {
 	return &PowerCut{
 		cutAfter: math.MaxInt64,
@@ -53,44 +52,43 @@ func NewPowerCut() *PowerCut {
 	}
 }
 
-// Ops returns the number of mutating operations, including the one that was cut. These
-// are create, rename, remove, write, sync, mkdir and syncdir.
+// Ops returns the number of mutating operations so far, including the one that was interrupted. The mutating
+// operations are create, rename, remove, write, sync, mkdir and syncdir.
 func (p *PowerCut) Ops() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.ops
 }
 
-// CutAfter cuts the power when Ops has reached n. The next mutating operation and all
-// later operations fail with ErrPowerCut. The first of them may still have reached the
-// device, partly or completely.
+// CutAfter cuts the power once Ops has reached n. The next mutating operation and every operation after it
+// fail with [ErrPowerCut]. The first of them may still have reached the device, in part or in full.
 func (p *PowerCut) CutAfter(n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.cutAfter = n
 }
 
-// CutAt returns the operation that was cut, for messages of tests. It returns "" while
-// the power is on.
+// CutAt describes the operation that was interrupted, for use in test messages. It returns "" while the power
+// is on.
 func (p *PowerCut) CutAt() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.cutAt
 }
 
-// Crash returns a possible state of the device after a power failure: see [PowerCut.Crash].
+// Crash returns a possible state of the device after a power failure; see [PowerCut.Crash].
 type Crash func(seed uint64, tear Tear) *PowerCut
 
-// BeforeEach makes p call f before each mutating operation. So one run tests a power cut
-// at every operation. f must not use p, only crash.
+// BeforeEach makes p call f before each mutating operation, so that a single run can test a power cut at
+// every operation. f may call crash but must not use p.
 func (p *PowerCut) BeforeEach(f func(op string, crash Crash)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.before = f
 }
 
-// mutate counts a mutating operation. If happens is true, the caller must carry it out. If err is
-// also set, the power is cut during this operation.
+// mutate counts a mutating operation. If happens is true, the caller must perform the operation. If err is
+// also non-nil, the power is cut during it.
 func (p *PowerCut) mutate(op, name string) (happens bool, err error) {
 	if err := p.powered(op, name); err != nil {
 		return false, err
@@ -105,7 +103,7 @@ func (p *PowerCut) mutate(op, name string) (happens bool, err error) {
 	return true, p.powered(op, name)
 }
 
-// powered returns ErrPowerCut after the power cut.
+// powered returns ErrPowerCut if the power has been cut.
 func (p *PowerCut) powered(op, name string) error {
 	if p.cutAt == "" {
 		return nil
@@ -113,19 +111,19 @@ func (p *PowerCut) powered(op, name string) error {
 	return &fs.PathError{Op: op, Path: name, Err: ErrPowerCut}
 }
 
-// Outcome is the result of changes that were not synced.
+// Outcome is what happens to unsynced changes in a crash.
 type Outcome int
 
 const (
 	Lost  Outcome = iota // none reached the device
 	Kept                 // all reached the device
-	Mixed                // any subset did: complete writes, sectors of a write, older versions of a sector
-	Noisy                // like Mixed, but sectors may also have random bytes
+	Mixed                // an arbitrary subset did: whole writes, some sectors of a write, or older versions of a sector
+	Noisy                // like Mixed, but sectors may also contain random bytes
 )
 
-// Tear selects the damage of a crash.
+// Tear selects the kind of damage that a crash does.
 type Tear struct {
-	// Sector is the size of an atomic write in bytes: 512 or 4096. 0 means 512.
+	// Sector is the size of an atomic write in bytes, either 512 or 4096. The default is 512.
 	Sector   int
 	Unsynced Outcome
 }
@@ -137,16 +135,16 @@ func (t Tear) sector() int {
 	return t.Sector
 }
 
-// Crash returns a possible state of the file system after a power cut at this moment. It
-// does not change p, so it can be called with many seeds.
+// Crash returns a possible state of the file system if the power were cut at this moment. It does not modify
+// p, so it can be called with many seeds.
 func (p *PowerCut) Crash(seed uint64, tear Tear) *PowerCut {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.crash(seed, tear)
 }
 
-// Same reports whether the devices of p and o have equal content. If so, a test needs only
-// one of them. It is fast if both are crashes of one file system.
+// Same reports whether the devices of p and o have the same content, in which case a test needs to check only
+// one of them. It is fast if both are crashes of the same file system.
 func (p *PowerCut) Same(o *PowerCut) bool {
 	samePage := func(a, b *page) bool { return a == b || a != nil && b != nil && *a == *b }
 	return maps.EqualFunc(p.durable, o.durable, func(a, b *inode) bool {

@@ -10,12 +10,11 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// page is immutable once it is part of a content: each write makes a new one. So a
-// crash copies pointers, not bytes.
+// page is immutable once it is part of a content. Each write creates a new page, so a crash copies pointers
+// rather than bytes.
 type page = [vfs.PageSize]byte
 
-// content has the bytes of a file. Pages that were never written are nil, and
-// read as zeros.
+// content holds the bytes of a file. Pages that were never written are nil and read as zeros.
 type content struct {
 	size  int64
 	pages []*page
@@ -30,7 +29,7 @@ func (c *content) page(i int) *page {
 
 var zeroPage page
 
-// set makes pg page i, and the file at least size bytes long.
+// set stores pg as page i and extends the file to at least size bytes.
 func (c *content) set(i int, pg *page, size int64) {
 	if i >= len(c.pages) {
 		c.pages = append(c.pages, make([]*page, i+1-len(c.pages))...)
@@ -39,7 +38,7 @@ func (c *content) set(i int, pg *page, size int64) {
 	c.size = max(c.size, size)
 }
 
-// trim removes the bytes behind the end.
+// trim removes the bytes past the end of the file.
 func (c *content) trim() {
 	last := int(c.size / vfs.PageSize)
 	if last >= len(c.pages) {
@@ -55,22 +54,22 @@ func (c *content) trim() {
 	c.pages = append(c.pages[:last:last], &end)
 }
 
-// inode is a file or a folder.
+// inode is a file or a directory.
 type inode struct {
 	folder bool
 
-	cache  content   // the content for processes
+	cache  content   // the content as processes see it
 	device content   // the content on the device
 	dirty  []version // written since the last Sync, oldest first
-	failed []version // dirty when a Sync failed; never written again
+	failed []version // were dirty when a Sync failed, and are never written again
 }
 
-// version is a page after one write.
+// version is the state of a page after one write.
 type version struct {
-	write int64 // number of the write; damage treats its pages alike
-	index int   // of the page in the file
+	write int64 // sequence number of the write; damage treats all pages of a write alike
+	index int   // index of the page in the file
 	page  *page
-	size  int64 // of the file
+	size  int64 // size of the file
 }
 
 func (ino *inode) write(write int64, b []byte, off int64) {
@@ -90,19 +89,19 @@ func (ino *inode) write(write int64, b []byte, off int64) {
 func (ino *inode) sync() {
 	for _, v := range ino.dirty {
 		ino.device.set(v.index, v.page, v.size)
-		ino.failed = slices.DeleteFunc(ino.failed, func(f version) bool { return f.index == v.index }) // if it was written, then before v
+		ino.failed = slices.DeleteFunc(ino.failed, func(f version) bool { return f.index == v.index }) // if the failed version was written at all, it was before v
 	}
 	ino.dirty = nil
 }
 
-// loseDirty has the effect of a failed Sync on Linux: the pages stay in the cache and
-// count as clean, so the next Sync succeeds without writing them.
+// loseDirty simulates a failed Sync on Linux. The pages stay in the cache but are marked clean, so the next
+// Sync succeeds without writing them.
 func (ino *inode) loseDirty() {
 	ino.failed = append(ino.failed, ino.dirty...)
 	ino.dirty = nil
 }
 
-// dropCache replaces clean pages in the cache by the ones on the device.
+// dropCache replaces the clean pages in the cache with those on the device.
 func (ino *inode) dropCache() {
 	ino.failed = nil // a later crash must not bring them back
 	ino.cache.pages = slices.Clone(ino.device.pages)
@@ -111,7 +110,7 @@ func (ino *inode) dropCache() {
 	}
 }
 
-// crash returns the inode with a possible content after a power cut.
+// crash returns a copy of the inode with content that it could have after a power cut.
 func (ino *inode) crash(rng *rand.Rand, tear Tear) *inode {
 	after := content{size: ino.device.size, pages: slices.Clone(ino.device.pages)}
 	unsynced := ino.dirty
@@ -127,18 +126,17 @@ func (ino *inode) crash(rng *rand.Rand, tear Tear) *inode {
 	return &inode{folder: ino.folder, cache: after, device: device}
 }
 
-// damage selects which unsynced versions of one file reach the device. It decides first
-// for each write, since independent decisions for sectors would almost never keep or lose
-// a large write completely.
+// damage selects which unsynced versions of one file reach the device. It first makes a decision per write,
+// because independent decisions per sector would almost never keep or lose a large write in its entirety.
 type damage struct {
 	rng     *rand.Rand
 	tear    Tear
-	write   int64   // the last write
-	outcome Outcome // Lost or Kept; otherwise the write is torn
-	odds    float64 // probability that a sector of a torn write is kept
+	write   int64   // the most recent write
+	outcome Outcome // Lost or Kept; any other value means that the write is torn
+	odds    float64 // probability that a sector of a torn write survives
 }
 
-// apply writes v to the device completely, partly or not at all.
+// apply writes v to the device completely, partially or not at all.
 func (d *damage) apply(device *content, v version) {
 	if (d.tear.Unsynced == Mixed || d.tear.Unsynced == Noisy) && v.write != d.write {
 		d.write = v.write
@@ -154,7 +152,7 @@ func (d *damage) apply(device *content, v version) {
 	}
 }
 
-// torn returns old with some sectors of next.
+// torn returns old with some of its sectors replaced by those of next.
 func (d *damage) torn(old page, next *page) *page {
 	sector := d.tear.sector()
 	for at := 0; at < vfs.PageSize; at += sector {
@@ -171,7 +169,7 @@ func (d *damage) torn(old page, next *page) *page {
 	return &old
 }
 
-// powerCutFile is one open file.
+// powerCutFile is an open file of a PowerCut.
 type powerCutFile struct {
 	fs       *PowerCut
 	name     string

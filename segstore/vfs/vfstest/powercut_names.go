@@ -15,8 +15,8 @@ import (
 
 // nameChange is an unsynced create, rename or remove.
 type nameChange struct {
-	from string // the removed name, "" for create
-	to   string // the new name, "" for remove
+	from string // the name that was removed, or "" for a create
+	to   string // the new name, or "" for a remove
 	node *inode
 }
 
@@ -29,13 +29,12 @@ func (c nameChange) apply(names map[string]*inode) {
 	if c.to == "" {
 		return
 	}
-	// A file has one name. It still has an older one here if an earlier change was
-	// lost.
+	// A file has only one name, but it may still have an older one here if an earlier change was lost.
 	maps.DeleteFunc(names, func(_ string, n *inode) bool { return n == c.node })
 	names[c.to] = c.node
 }
 
-// crashNames returns possible names on the device after a power cut.
+// crashNames returns a set of names that the device could have after a power cut.
 func (p *PowerCut) crashNames(rng *rand.Rand, outcome Outcome) map[string]*inode {
 	names := maps.Clone(p.durable)
 	for _, c := range p.changes {
@@ -43,7 +42,7 @@ func (p *PowerCut) crashNames(rng *rand.Rand, outcome Outcome) map[string]*inode
 			c.apply(names)
 		}
 	}
-	// If a folder is lost, its files are lost too.
+	// If a directory is lost, its files are lost too.
 	for _, name := range sortedNames(names) {
 		if !isFolder(names, filepath.Dir(name)) {
 			delete(names, name)
@@ -62,7 +61,7 @@ func isFolder(names map[string]*inode, dir string) bool {
 	return n != nil && n.folder
 }
 
-// change changes the names for processes. They are durable after the next SyncDir.
+// change applies c to the names that processes see. It becomes durable with the next SyncDir.
 func (p *PowerCut) change(c nameChange) {
 	c.apply(p.names)
 	p.changes = append(p.changes, c)
@@ -110,7 +109,7 @@ func (p *PowerCut) open(name string, writable bool) (vfs.File, error) {
 	return &powerCutFile{fs: p, name: name, node: node, writable: writable}, nil
 }
 
-// file returns the file, not folder, of a name.
+// file returns the file with the given name. It fails for a directory.
 func (p *PowerCut) file(op, name string) (*inode, error) {
 	node := p.names[filepath.Clean(name)]
 	switch {
@@ -122,7 +121,7 @@ func (p *PowerCut) file(op, name string) (*inode, error) {
 	return node, nil
 }
 
-// Rename implements vfs.FS, for files.
+// Rename implements vfs.FS. It supports only files.
 func (p *PowerCut) Rename(from, to string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -163,7 +162,7 @@ func (p *PowerCut) Remove(name string) error {
 	return err
 }
 
-// MkdirAll implements vfs.FS. A new folder is durable after SyncDir of its parent.
+// MkdirAll implements vfs.FS. A new directory becomes durable once its parent is synced with SyncDir.
 func (p *PowerCut) MkdirAll(dir string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -225,8 +224,8 @@ func (p *PowerCut) SyncDir(dir string) error {
 	return nil
 }
 
-// syncNames makes the changes of dir durable. For a file that moved into dir, that
-// includes its earlier changes in other folders.
+// syncNames makes the changes in dir durable. For a file that was moved into dir, this includes its earlier
+// changes in other directories.
 func (p *PowerCut) syncNames(dir string) {
 	nodes := map[*inode]bool{}
 	for _, c := range p.changes {

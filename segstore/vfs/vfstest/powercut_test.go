@@ -24,11 +24,11 @@ func durableFile(t *testing.T, content string) *PowerCut {
 	p := NewPowerCut()
 	writeFile(t, p, "f", content)
 	syncFile(t, p, "f")
-	wantErr(t, "sync folder", p.SyncDir("."), nil)
+	wantErr(t, "sync directory", p.SyncDir("."), nil)
 	return p
 }
 
-// outcomes crashes p with many seeds, and counts the resulting contents of a file.
+// outcomes crashes p with many seeds and counts how often a file ends up with each content.
 func outcomes(t *testing.T, p *PowerCut, name string, tear Tear) map[string]int {
 	t.Helper()
 	seen := map[string]int{}
@@ -88,8 +88,8 @@ func TestUnsyncedWrites(t *testing.T) {
 	}
 }
 
-// noisySectors returns the number of sectors with random bytes. It fails if a sector is
-// partly written.
+// noisySectors returns the number of sectors that contain random bytes. It fails the test if a sector is
+// partially written.
 func noisySectors(t *testing.T, content string, tear Tear) (noise int) {
 	t.Helper()
 	for at := 0; at < len(content); at += tear.Sector {
@@ -104,7 +104,7 @@ func noisySectors(t *testing.T, content string, tear Tear) (noise int) {
 	return noise
 }
 
-// After several unsynced writes, the device may have the result of any of them.
+// After several unsynced writes, the device may hold the result of any of them.
 func TestOlderVersionsMaySurvive(t *testing.T) {
 	p := durableFile(t, "version 0")
 	writeFile(t, p, "f", "version 1")
@@ -112,7 +112,7 @@ func TestOlderVersionsMaySurvive(t *testing.T) {
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Mixed}), "version 0", "version 1", "version 2")
 }
 
-// A torn page may damage its own bytes only.
+// A torn page can damage only its own bytes.
 func TestNeighbouringPagesStayWhole(t *testing.T) {
 	p := durableFile(t, strings.Repeat("b", 3*vfs.PageSize))
 	f, err := p.Open("f")
@@ -123,7 +123,7 @@ func TestNeighbouringPagesStayWhole(t *testing.T) {
 	for _, tear := range tears {
 		for got := range outcomes(t, p, "f", tear) {
 			if strings.Trim(got[:vfs.PageSize]+got[2*vfs.PageSize:], "b") != "" {
-				t.Fatalf("%+v: another page than the written one has changed", tear)
+				t.Fatalf("%+v: a page other than the written one changed", tear)
 			}
 		}
 	}
@@ -137,7 +137,7 @@ func TestUnsyncedGrowth(t *testing.T) {
 	// The device may have the new size without the new bytes.
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Mixed}), "one", "one, two", "one\x00\x00\x00\x00\x00")
 
-	// Lost bytes behind the end do not come back when the file grows again.
+	// Lost bytes past the end do not come back when the file grows again.
 	for seed := range uint64(seedsPerCase) {
 		after := p.Crash(seed, Tear{512, Mixed})
 		if readFile(t, after, "f") != "one" {
@@ -146,12 +146,12 @@ func TestUnsyncedGrowth(t *testing.T) {
 		f, _ := after.Open("f")
 		f.WriteAt([]byte("!"), 9)
 		if got := readFile(t, after, "f"); got != "one\x00\x00\x00\x00\x00\x00!" {
-			t.Fatalf("seed %d: got %q after the file has grown again, want zeros between \"one\" and \"!\"", seed, got)
+			t.Fatalf("seed %d: got %q after the file grew again, want zeros between \"one\" and \"!\"", seed, got)
 		}
 	}
 }
 
-// A file grows by several pages without a sync. The device may have any number of them.
+// A file grows by several pages without a sync. Any number of them may reach the device.
 func TestUnsyncedGrowthByPages(t *testing.T) {
 	p := durableFile(t, "")
 	writeFile(t, p, "f", strings.Repeat("A", 3*vfs.PageSize))
@@ -164,7 +164,7 @@ func TestUnsyncedGrowthByPages(t *testing.T) {
 	}
 }
 
-// Sync makes a file's content durable. Its name needs SyncDir.
+// Sync makes a file's content durable, but its name needs SyncDir.
 func TestNamesNeedSyncDir(t *testing.T) {
 	p := NewPowerCut()
 	writeFile(t, p, "f", "content")
@@ -172,14 +172,14 @@ func TestNamesNeedSyncDir(t *testing.T) {
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Lost}), "missing")
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Kept}), "content")
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Mixed}), "missing", "content")
-	wantErr(t, "sync folder", p.SyncDir("."), nil)
+	wantErr(t, "sync directory", p.SyncDir("."), nil)
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Noisy}), "content")
 
 	wantErr(t, "remove", p.Remove("f"), nil)
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Lost}), "content")
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Kept}), "missing")
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Mixed}), "missing", "content")
-	wantErr(t, "sync folder", p.SyncDir("."), nil)
+	wantErr(t, "sync directory", p.SyncDir("."), nil)
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Mixed}), "missing")
 }
 
@@ -187,7 +187,7 @@ func TestRenameIsAtomicButNotDurable(t *testing.T) {
 	p := durableFile(t, "old")
 	writeFile(t, p, "tmp", "new")
 	syncFile(t, p, "tmp")
-	wantErr(t, "sync folder", p.SyncDir("."), nil)
+	wantErr(t, "sync directory", p.SyncDir("."), nil)
 	wantErr(t, "rename", p.Rename("tmp", "f"), nil)
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Mixed}), "old", "new")
 	for seed := range uint64(seedsPerCase) {
@@ -196,12 +196,12 @@ func TestRenameIsAtomicButNotDurable(t *testing.T) {
 			t.Fatalf("seed %d: f has %q, tmp has %q; want old and new, or new and missing", seed, f, tmp)
 		}
 	}
-	wantErr(t, "sync folder", p.SyncDir("."), nil)
+	wantErr(t, "sync directory", p.SyncDir("."), nil)
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Mixed}), "new")
 }
 
-// A file is renamed several times, like a recycled segment. After a crash it never has
-// two names, and a synced name is kept.
+// A file is renamed several times, like a recycled segment. After a crash it never has two names, and a
+// synced name survives.
 func TestChainsOfRenames(t *testing.T) {
 	p := NewPowerCut()
 	wantErr(t, "mkdir", p.MkdirAll("x"), nil)
@@ -232,7 +232,7 @@ func TestFoldersNeedTheirParentSynced(t *testing.T) {
 	wantErr(t, "mkdir", p.MkdirAll("data/segments"), nil)
 	writeFile(t, p, "data/segments/f", "content")
 	syncFile(t, p, "data/segments/f")
-	wantErr(t, "sync folder", p.SyncDir("data/segments"), nil)
+	wantErr(t, "sync directory", p.SyncDir("data/segments"), nil)
 	wantOutcomes(t, outcomes(t, p, "data/segments/f", Tear{512, Mixed}), "missing", "content")
 	wantErr(t, "sync parent", p.SyncDir("data"), nil)
 	wantErr(t, "sync root", p.SyncDir("."), nil)
@@ -279,11 +279,11 @@ func TestCutSyncGuaranteesNothing(t *testing.T) {
 	writeFile(t, p, "f", "content")
 	syncFile(t, p, "f")
 	p.CutAfter(p.Ops())
-	wantErr(t, "sync folder", p.SyncDir("."), ErrPowerCut)
+	wantErr(t, "sync directory", p.SyncDir("."), ErrPowerCut)
 	wantOutcomes(t, outcomes(t, p, "f", Tear{512, Mixed}), "missing", "content")
 }
 
-// One run with BeforeEach gives the same states as many runs that are cut at each operation.
+// A single run with BeforeEach produces the same states as separate runs that are cut at each operation.
 func TestBeforeEachCoversAllOperations(t *testing.T) {
 	safe, tear := journal{stride: vfs.PageSize, syncFile: true, syncName: true}, Tear{512, Lost}
 	whole := NewPowerCut()
@@ -339,7 +339,7 @@ func TestCrashIsDeterministicAndReadOnly(t *testing.T) {
 		t.Error("all seeds give the same result")
 	}
 	if readFile(t, p, "f") != strings.Repeat("A", 8*vfs.PageSize) {
-		t.Error("Crash has changed the file system")
+		t.Error("Crash modified the file system")
 	}
 }
 
@@ -353,8 +353,8 @@ func TestCrashReleasesLocks(t *testing.T) {
 	}
 }
 
-// PowerCut finds the faults of journals that omit a sync or overwrite a page. Each journal is
-// cut at every operation.
+// PowerCut detects the bugs in journals that omit a sync or overwrite a page. Each journal is cut at every
+// operation.
 func TestPowerCutFindsFaultyJournals(t *testing.T) {
 	for _, test := range []struct {
 		name    string
@@ -364,7 +364,7 @@ func TestPowerCutFindsFaultyJournals(t *testing.T) {
 		{"no fault", journal{stride: vfs.PageSize, syncFile: true, syncName: true}, true},
 		{"content not synced", journal{stride: vfs.PageSize, syncName: true}, false},
 		{"name not synced", journal{stride: vfs.PageSize, syncFile: true}, false},
-		{"page of a confirmed record overwritten", journal{stride: 700, syncFile: true, syncName: true}, false},
+		{"page of an acknowledged record overwritten", journal{stride: 700, syncFile: true, syncName: true}, false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			whole := NewPowerCut()
@@ -383,13 +383,13 @@ func TestPowerCutFindsFaultyJournals(t *testing.T) {
 				}
 			}
 			if (lost == 0) != test.safe {
-				t.Errorf("%d crashes lost confirmed records, want none: %v", lost, test.safe)
+				t.Errorf("%d crashes lost acknowledged records, want none: %v", lost, test.safe)
 			}
 		})
 	}
 }
 
-// journal appends records of 700 bytes to a file.
+// journal appends 700-byte records to a file.
 type journal struct {
 	stride             int // bytes from one record to the next
 	syncFile, syncName bool
@@ -399,7 +399,7 @@ const journalRecords = 6
 
 func (j journal) record(i int) []byte { return bytes.Repeat([]byte{byte('0' + i)}, 700) }
 
-// run writes records until the power cut, and returns the number of confirmed ones.
+// run writes records until the power is cut and returns the number that were acknowledged.
 func (j journal) run(p *PowerCut) (confirmed int) {
 	f, err := p.Create("journal")
 	if err != nil || j.syncName && p.SyncDir(".") != nil {
@@ -440,10 +440,10 @@ func TestReadAtOfHolesAndFarOffsets(t *testing.T) {
 		t.Errorf("read in a hole: %d bytes, %v; want zeros", n, err)
 	}
 	if _, err := f.ReadAt(b, math.MaxInt64-1); err != io.EOF {
-		t.Errorf("read far behind the end: %v, want io.EOF", err)
+		t.Errorf("read far past the end: %v, want io.EOF", err)
 	}
 	if _, err := f.ReadAt(b, -1); err == nil || errors.Is(err, io.EOF) {
-		t.Errorf("read at a negative offset: %v, want another error than io.EOF", err)
+		t.Errorf("read at a negative offset: %v, want an error other than io.EOF", err)
 	}
 	if _, err := f.WriteAt(b, math.MaxInt64-1); err == nil {
 		t.Error("a write at the largest offset succeeded")

@@ -7,24 +7,23 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// SlowCard delays writes and flushes of the file system below it like a memory card. An
-// operation begins when all earlier ones are done. Reads are delayed only with SlowReads.
+// SlowCard delays the writes and flushes of the underlying file system to simulate an SD card. An operation
+// starts only when all earlier ones have finished. Reads are delayed only if SlowReads is set.
 //
-// Set the delays before the first use. They include the time that the file system below
-// needs.
+// Set the delays before first use. They include the time that the underlying file system takes.
 type SlowCard struct {
 	vfs.FS
 	PerWrite time.Duration // for every write, in addition to PerPage
-	PerPage  time.Duration // for every page of 4 KiB that a write touches
+	PerPage  time.Duration // for every 4 KiB page that a write touches
 	PerFlush time.Duration // for every Sync and SyncDir
 
-	SlowReads bool // reads take as long as writes: nothing is in memory
+	SlowReads bool // reads take as long as writes, as if nothing were cached
 
 	mu   sync.Mutex
-	free time.Time // when all operations so far are done
+	free time.Time // when all operations so far will have finished
 }
 
-// NewSlowCard returns a card over under with the delays of a common SD card.
+// NewSlowCard wraps under with the delays of a typical SD card.
 func NewSlowCard(under vfs.FS) *SlowCard {
 	return &SlowCard{
 		FS:       under,
@@ -34,14 +33,14 @@ func NewSlowCard(under vfs.FS) *SlowCard {
 	}
 }
 
-// SetFlush sets PerFlush while the card is in use.
+// SetFlush changes PerFlush while the file system is in use.
 func (c *SlowCard) SetFlush(cost time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.PerFlush = cost
 }
 
-// flush adds a flush, and returns the time when it is done.
+// flush schedules a flush and returns the time at which it will finish.
 func (c *SlowCard) flush() (done time.Time) {
 	c.mu.Lock()
 	cost := c.PerFlush
@@ -49,7 +48,7 @@ func (c *SlowCard) flush() (done time.Time) {
 	return c.work(cost)
 }
 
-// work adds an operation that takes cost, and returns the time when it is done.
+// work schedules an operation that takes cost and returns the time at which it will finish.
 func (c *SlowCard) work(cost time.Duration) (done time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,7 +83,7 @@ func (c *SlowCard) SyncDir(dir string) error {
 	return err
 }
 
-// slowFile is one open file.
+// slowFile is an open file of a SlowCard.
 type slowFile struct {
 	vfs.File
 	card *SlowCard
@@ -123,7 +122,7 @@ func (f *slowFile) Sync() error {
 	return err
 }
 
-// pagesTouched returns the number of pages with bytes from off to off+n-1.
+// pagesTouched returns the number of pages that the bytes off through off+n-1 span.
 func pagesTouched(off int64, n int) int64 {
 	if n == 0 {
 		return 0

@@ -24,7 +24,7 @@ func TestSlowCardDelays(t *testing.T) {
 			{"two bytes in two pages", write(f, vfs.PageSize-1, 2), 400 * time.Microsecond},
 			{"64 KiB", write(f, 0, 64<<10), 1800 * time.Microsecond},
 			{"sync", f.Sync, 4 * time.Millisecond},
-			{"sync folder", func() error { return card.SyncDir(".") }, 4 * time.Millisecond},
+			{"sync directory", func() error { return card.SyncDir(".") }, 4 * time.Millisecond},
 			{"read", func() error { _, err := f.ReadAt(make([]byte, 10), 0); return err }, 0},
 		} {
 			start := time.Now()
@@ -36,7 +36,7 @@ func TestSlowCardDelays(t *testing.T) {
 	})
 }
 
-// Ten concurrent writers take as long as ten writes one after another.
+// Ten concurrent writes take as long as ten sequential ones.
 func TestSlowCardSerialisesWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		card := NewSlowCard(NewPowerCut())

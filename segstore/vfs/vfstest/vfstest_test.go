@@ -21,7 +21,7 @@ func TestFileSystemsBehaveLikeOS(t *testing.T) {
 			return NewPowerCut().Crash(1, Tear{}), "/"
 		},
 		"Faulty without rules": func(t *testing.T) (vfs.FS, string) { return NewFaulty(NewPowerCut()), "." },
-		"SlowCard without delays": func(t *testing.T) (vfs.FS, string) {
+		"SlowDisk without delays": func(t *testing.T) (vfs.FS, string) {
 			return &SlowCard{FS: NewPowerCut()}, "."
 		},
 	}
@@ -39,11 +39,11 @@ func testNames(t *testing.T, system vfs.FS, root string) {
 	dir := filepath.Join(root, "a", "b")
 	at := func(name string) string { return filepath.Join(dir, name) }
 	_, err := system.Create(at("x"))
-	wantErr(t, "create in a missing folder", err, fs.ErrNotExist)
+	wantErr(t, "create in a missing directory", err, fs.ErrNotExist)
 	_, err = system.Open(at("x"))
 	wantErr(t, "open a missing file", err, fs.ErrNotExist)
 	_, err = system.List(dir)
-	wantErr(t, "list a missing folder", err, fs.ErrNotExist)
+	wantErr(t, "list a missing directory", err, fs.ErrNotExist)
 	wantErr(t, "mkdir", system.MkdirAll(dir), nil)
 	wantErr(t, "mkdir again", system.MkdirAll(dir), nil)
 	for _, name := range []string{"z", "x", "y"} {
@@ -63,7 +63,7 @@ func testNames(t *testing.T, system vfs.FS, root string) {
 	if err != nil || !slices.Equal(names, []string{"v", "y"}) {
 		t.Errorf("list: %q, %v; want v and y", names, err)
 	}
-	wantErr(t, "sync folder", system.SyncDir(dir), nil)
+	wantErr(t, "sync directory", system.SyncDir(dir), nil)
 	if free, err := system.Free(dir); err != nil || free <= 0 {
 		t.Errorf("free space: %d, %v; want more than 0", free, err)
 	}
@@ -96,7 +96,7 @@ func testContent(t *testing.T, system vfs.FS, root string) {
 		t.Errorf("read across the end: %d bytes, %v; want 40 and io.EOF", n, err)
 	}
 	if n, err := f.ReadAt(b, vfs.PageSize*9); n != 0 || err != io.EOF {
-		t.Errorf("read behind the end: %d bytes, %v; want 0 and io.EOF", n, err)
+		t.Errorf("read past the end: %d bytes, %v; want 0 and io.EOF", n, err)
 	}
 	wantErr(t, "close", f.Close(), nil)
 	_, err = f.WriteAt(b, 0)
@@ -129,7 +129,7 @@ func wantErr(t *testing.T, operation string, err, want error) {
 	}
 }
 
-// writeFile creates a file, or overwrites its beginning. It does not sync.
+// writeFile creates a file or overwrites its beginning. It does not sync.
 func writeFile(t *testing.T, system vfs.FS, name, content string) {
 	t.Helper()
 	f, err := system.Create(name)

@@ -1,4 +1,4 @@
-// Package slowlink is for tests: a connection over a link with a rate.
+// Package slowlink provides a rate-limited connection for tests.
 package slowlink
 
 import (
@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Conn is a connection that reads and writes BytesPerSecond at most, in segments like those of TCP.
+// Conn is a connection that reads and writes at most BytesPerSecond, in TCP-sized segments.
 type Conn struct {
 	net.Conn
 	BytesPerSecond int
