@@ -73,7 +73,10 @@ func choose(all []candidate, peers []netip.Addr, source func(netip.Addr) netip.A
 	leadsToPeer := func(c candidate) bool {
 		return slices.ContainsFunc(peers, func(peer netip.Addr) bool {
 			isOwn := slices.ContainsFunc(all, func(own candidate) bool { return own.prefix.Addr() == peer })
-			return !isOwn && source(peer) == c.prefix.Addr() && (c.prefix.Contains(peer) || !hasDefaultRoute(c))
+			if isOwn || source(peer) != c.prefix.Addr() {
+				return false
+			}
+			return c.prefix.Contains(peer) || !hasDefaultRoute(c)
 		})
 	}
 	kind := func(c candidate) linkKind {

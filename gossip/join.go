@@ -155,7 +155,10 @@ func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 	kept := addrs[:0]
 	for _, addr := range addrs {
 		settled := !dead[addr] && time.Since(j.settled[addr]) < j.m.config.Profile.PushPullInterval
-		if !seen[addr] && !present[addr] && !settled && !j.m.isSelf(addr) && len(kept) < joinMax {
+		if seen[addr] || present[addr] || settled {
+			continue
+		}
+		if !j.m.isSelf(addr) && len(kept) < joinMax {
 			seen[addr] = true
 			kept = append(kept, addr)
 		}

@@ -80,7 +80,9 @@ func (k *keys) drop(others []Member) {
 		k.announced[m.Name] = now
 		for all := k.accepted(); len(all) > 1; all = k.accepted() {
 			newest, oldest := mark(all[0]), mark(all[len(all)-1])
-			if !strings.Contains(before, newest) || !strings.Contains(before, oldest) || !strings.Contains(now, newest) || strings.Contains(now, oldest) {
+			hadBoth := strings.Contains(before, newest) && strings.Contains(before, oldest)
+			droppedOldest := strings.Contains(now, newest) && !strings.Contains(now, oldest)
+			if !hadBoth || !droppedOldest {
 				break
 			}
 			k.dropped.Add(1)

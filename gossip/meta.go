@@ -97,5 +97,7 @@ func worthSending(a, b Meta) bool {
 	free := b.FlashFree
 	diff := max(free-a.FlashFree, a.FlashFree-free)
 	b.FlashFree = a.FlashFree
-	return a != b || diff > a.FlashFree/flashFreeStep || free == 0 && diff > 0
+	largeChange := diff > a.FlashFree/flashFreeStep
+	becameFull := free == 0 && diff > 0
+	return a != b || largeChange || becameFull
 }

@@ -431,7 +431,11 @@ func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
 	l.activeMu.RLock()
 	defer l.activeMu.RUnlock()
 	e := l.activeIndex[ref]
-	if l.active == nil || e == nil || len(e.Refs) == 0 || offset < e.Base || offset >= e.Next {
+	hasBatches := l.active != nil && e != nil && len(e.Refs) > 0
+	if !hasBatches {
+		return run{}, false
+	}
+	if offset < e.Base || offset >= e.Next {
 		return run{}, false
 	}
 	from := e.Find(offset)

@@ -268,7 +268,10 @@ func (s *Store) findLostEnds(files []slotInfo) {
 			unknown, sure = max(unknown, s.cfg.SegmentBytes), true
 		}
 		for _, g := range s.Logs() {
-			if g.lane != l || unknown == 0 || len(g.epochs) == 0 && g.tailNext == 0 { // the log never had a batch
+			if g.lane != l || unknown == 0 {
+				continue
+			}
+			if len(g.epochs) == 0 && g.tailNext == 0 { // the log never had a batch
 				continue
 			}
 			if g.tailNext == 0 {

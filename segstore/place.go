@@ -120,7 +120,7 @@ func (l *lane) placeCut(e *Entry) error {
 	at, kind := e.Offset, segment.FrameTruncate
 	var err error
 	switch {
-	case e.Restart && at < 0, e.Truncate && (e.Restart || at < g.StartOffset() || at > g.next):
+	case !g.isValidCut(e):
 		return fmt.Errorf("%s: cut to %d: %w", g.Partition(), at, ErrOffsetOutOfRange)
 	case e.Restart:
 		kind = segment.FrameRestart
@@ -143,6 +143,15 @@ func (l *lane) placeCut(e *Entry) error {
 	g.next, g.open = at, openTruncation
 	l.placed = append(l.placed, placed{entry: e, next: at, pos: pos})
 	return nil
+}
+
+// isValidCut reports whether e is either a reset to a non-negative offset or a truncation to an offset within
+// the log. The lane's writeMu must be held.
+func (l *Log) isValidCut(e *Entry) bool {
+	if e.Restart {
+		return !e.Truncate && e.Offset >= 0
+	}
+	return e.Offset >= l.StartOffset() && e.Offset <= l.next
 }
 
 // reserve makes space for need more bytes in the open commit. l.writeMu must be held.

@@ -337,7 +337,9 @@ func (l *Log) checkFrame(b []byte, identity segment.Identity, ref segment.BatchR
 	if err != nil {
 		return nil, 0, err
 	}
-	if f.Type != segment.FrameBatch || f.Partition != l.ref || h.BaseOffset != ref.Offset || h.Size() != len(f.Payload) {
+	frameMatches := f.Type == segment.FrameBatch && f.Partition == l.ref
+	batchMatches := h.BaseOffset == ref.Offset && h.Size() == len(f.Payload)
+	if !frameMatches || !batchMatches {
 		return nil, 0, fmt.Errorf("found a %s of partition %d at offset %d instead", f.Type, f.Partition, h.BaseOffset)
 	}
 	return f.Payload, h.NextOffset(), nil

@@ -143,7 +143,8 @@ func (s *Store) expiredSegments(last []*replay, bySlot map[uint32]slotInfo) func
 		}
 		for _, seg := range r.snapshot.Live {
 			now := bySlot[seg.Slot]
-			if now.id >= seg.ID || seg.Begun || seen[seg.ID] || gone(seg.ID) {
+			accountedFor := now.id >= seg.ID || seen[seg.ID]
+			if accountedFor || seg.Begun || gone(seg.ID) {
 				continue
 			}
 			seen[seg.ID] = true

@@ -421,7 +421,10 @@ func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, fates map[uint32
 		}
 		for older := s.segmentBefore(seg); older != nil; older = s.segmentBefore(older) {
 			index, err := s.summary(older)
-			if o := index[ref]; err != nil || o != nil && o.Bytes > 0 && o.Next > visibleFrom {
+			if err != nil {
+				return true
+			}
+			if o := index[ref]; o != nil && o.Bytes > 0 && o.Next > visibleFrom {
 				return true
 			}
 		}

@@ -49,11 +49,18 @@ type snapSegment struct {
 // snapshotShare limits the state entries in a snapshot to 1/snapshotShare of a segment.
 const snapshotShare = 4
 
+// continues reports whether s can be encoded as one more segment in the run that prev describes.
+func (s snapSegment) continues(prev snapSegment) bool {
+	if s.Begun || prev.Begun {
+		return false
+	}
+	return s.ID == prev.ID+uint64(prev.More)+1 && s.Slot == prev.Slot+prev.More+1
+}
+
 func appendSnapshot(dst []byte, s snapshot) ([]byte, error) {
 	var live []snapSegment
 	for _, seg := range s.Live {
-		if n := len(live) - 1; n >= 0 && !seg.Begun && !live[n].Begun &&
-			seg.ID == live[n].ID+uint64(live[n].More)+1 && seg.Slot == live[n].Slot+live[n].More+1 {
+		if n := len(live) - 1; n >= 0 && seg.continues(live[n]) {
 			live[n].More++
 			continue
 		}

@@ -175,7 +175,9 @@ var errStateLimits = errors.New("key or value is larger than allowed, or there a
 
 func (s *State) set(key string, value []byte) (stateEntry, error) {
 	_, known := s.entries[key]
-	if len(key) > StateKeyMax || len(value) > StateValueMax || !known && len(s.entries) >= StateKeysMax {
+	tooLarge := len(key) > StateKeyMax || len(value) > StateValueMax
+	tooMany := !known && len(s.entries) >= StateKeysMax
+	if tooLarge || tooMany {
 		return stateEntry{}, fmt.Errorf("state %q: %w", key, errStateLimits)
 	}
 	s.version++

@@ -312,7 +312,10 @@ func (s *Store) factsLane() *lane {
 	home := s.lanes[factsLaneDefault]
 	for _, l := range s.lanes {
 		works, used := !l.isLatched.Load(), l.needed.Load() > 0
-		if works && used && (home.needed.Load() == 0 || home.isLatched.Load()) {
+		if !works || !used {
+			continue
+		}
+		if home.needed.Load() == 0 || home.isLatched.Load() {
 			home = l
 		}
 	}

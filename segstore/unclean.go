@@ -85,7 +85,12 @@ func (s *Store) checkWitness() {
 	}
 	for _, x := range w.Logs {
 		g := s.refs[x.Ref]
-		if g == nil || x.End == g.end || !w.Clean && !(g.lane.lostEnd && x.End > g.end) { // if the log ends later than the manifest says, the disk lost a truncation
+		if g == nil || x.End == g.end {
+			continue
+		}
+		// After a clean shutdown any mismatch is a loss: if the log ends later, the disk lost a truncation.
+		lostTail := g.lane.lostEnd && x.End > g.end
+		if !w.Clean && !lostTail {
 			continue
 		}
 		g.tailFirst, g.tailNext = g.end, x.End

@@ -87,7 +87,9 @@ func parseWitness(b []byte) (*witness, error) {
 		Version int
 		Writer  string
 	}
-	if msgpack.Unmarshal(text, &mark) != nil || mark.Version < formatMin || mark.Version > Format || msgpack.Unmarshal(text, w) != nil {
+	err := msgpack.Unmarshal(text, &mark)
+	supported := err == nil && formatMin <= mark.Version && mark.Version <= Format
+	if !supported || msgpack.Unmarshal(text, w) != nil {
 		return nil, &FormatError{Format: mark.Version, Writer: mark.Writer}
 	}
 	return w, nil

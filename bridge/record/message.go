@@ -91,8 +91,7 @@ func (m *Message) setHeader(name string, value []byte) {
 	}
 	switch id {
 	case packet.ContentType, packet.ResponseTopic, packet.CorrelationData:
-		isValid := id == packet.CorrelationData || isText(value) && (id == packet.ContentType || IsTopic(string(value)))
-		if isValid && len(value) <= packet.StringBytesMax {
+		if isValidField(id, value) {
 			m.Properties.SetField(id, append([]byte(nil), value...))
 		}
 		return
@@ -119,11 +118,25 @@ func (m *Message) setHeader(name string, value []byte) {
 	case headerAddress:
 		m.Holder.Address = string(value)
 	default:
-		if !IsReserved(name) && len(name) <= packet.StringBytesMax && len(value) <= packet.StringBytesMax && isText(UnsafeBytes(name)) && isText(value) {
+		if !IsReserved(name) && isValidString(UnsafeBytes(name)) && isValidString(value) {
 			m.Properties.AddUser(name, string(value))
 		}
 	}
 }
+
+// isValidField reports whether value is valid for the string or binary property id.
+func isValidField(id packet.Property, value []byte) bool {
+	switch id {
+	case packet.CorrelationData:
+		return len(value) <= packet.StringBytesMax
+	case packet.ResponseTopic:
+		return isValidString(value) && IsTopic(string(value))
+	}
+	return isValidString(value)
+}
+
+// isValidString reports whether b is valid text and short enough for a string in an MQTT packet.
+func isValidString(b []byte) bool { return len(b) <= packet.StringBytesMax && isText(b) }
 
 // Expired reports whether the message may no longer be delivered.
 func (m *Message) Expired(now time.Time) bool {

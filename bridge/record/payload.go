@@ -9,7 +9,16 @@ import (
 // IsPlainText reports whether a payload is UTF-8 with no control characters other than tabs and line endings.
 // Such a payload can be stored in a database's text column.
 func IsPlainText(payload []byte) bool {
-	return utf8.Valid(payload) && !slices.ContainsFunc(payload, func(b byte) bool { return b < ' ' && b != '\t' && b != '\n' && b != '\r' })
+	return utf8.Valid(payload) && !slices.ContainsFunc(payload, isControl)
+}
+
+// isControl reports whether b is a control character other than a tab or a line ending.
+func isControl(b byte) bool {
+	switch b {
+	case '\t', '\n', '\r':
+		return false
+	}
+	return b < ' '
 }
 
 // IsJSON reports whether a payload is a single JSON value in UTF-8. A bare number qualifies.

@@ -65,7 +65,8 @@ func (m *Machine) Check(fail func(key, problem string)) {
 // broadcast address.
 func isHostAddress(p netip.Prefix) bool {
 	a := p.Addr()
-	if !a.Is4() || p.Bits() < 8 || a.IsLoopback() || a.IsMulticast() || a.IsUnspecified() {
+	special := a.IsLoopback() || a.IsMulticast() || a.IsUnspecified()
+	if !a.Is4() || p.Bits() < 8 || special {
 		return false
 	}
 	hostMask := uint32(math.MaxUint32) >> p.Bits()

@@ -52,7 +52,9 @@ func (d *decider) spreadZones(pl *placement, moving map[metadata.PartitionID]boo
 	most := pl.zones(nodeIDs(pl.members))
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		have := pl.zones(p.Replicas)
-		if ok || moving[id] || !isStable(p) || have >= min(len(p.Replicas), most) {
+		movable := !moving[id] && isStable(p)
+		fullySpread := have >= min(len(p.Replicas), most)
+		if ok || !movable || fullySpread {
 			return
 		}
 		elsewhere := slices.DeleteFunc(slices.Clone(pl.members), func(m metadata.Member) bool {
@@ -81,7 +83,8 @@ func (pl *placement) inSharedZone(p *metadata.PartitionState) metadata.NodeID {
 		if pl.zones(without(p.Replicas, n)) < pl.zones(p.Replicas) {
 			continue
 		}
-		if best == metadata.NoNode || best == p.Leader || n != p.Leader && pl.replicas[n] > pl.replicas[best] {
+		fullerFollower := n != p.Leader && pl.replicas[n] > pl.replicas[best]
+		if best == metadata.NoNode || best == p.Leader || fullerFollower {
 			best = n
 		}
 	}
@@ -112,8 +115,13 @@ func (d *decider) evenLoad(pl *placement, moving map[metadata.PartitionID]bool) 
 func (d *decider) transfer(pl *placement, moving map[metadata.PartitionID]bool, from metadata.NodeID, to *metadata.Member) (found move, ok bool) {
 	var best score
 	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
-		if moving[id] || !isStable(p) || !p.IsReplica(from) || p.IsReplica(to.ID) ||
-			pl.zones(append(without(p.Replicas, from), to.ID)) < pl.zones(p.Replicas) {
+		if moving[id] || !isStable(p) {
+			return
+		}
+		if !p.IsReplica(from) || p.IsReplica(to.ID) {
+			return
+		}
+		if pl.zones(append(without(p.Replicas, from), to.ID)) < pl.zones(p.Replicas) {
 			return
 		}
 		if l := scoreOf(id, to); !ok || l.beats(best) {

@@ -108,7 +108,8 @@ func (d *decider) fences() {
 	for _, m := range byID(d.img, func(m *metadata.Member) bool { return !m.Fenced }) {
 		l, known := d.live[m.Name]
 		dead := known && !l.Alive && l.For >= d.policy.FenceAfter
-		over := known && l.Alive && l.Unregistered > 0 && l.Unregistered >= d.policy.RegisterWithin
+		restarted := known && l.Alive && l.Unregistered > 0
+		over := restarted && l.Unregistered >= d.policy.RegisterWithin
 		if dead || over {
 			d.propose(metadata.Change{Fence: &metadata.Fence{Node: m.ID, Incarnation: m.Incarnation}})
 		}
@@ -129,7 +130,8 @@ func (d *decider) leaders() {
 		if n == metadata.NoNode || n == p.Leader {
 			return
 		}
-		if p.Leader == metadata.NoNode || d.img.Members[p.Leader].Evacuated && !d.img.Members[n].Evacuated && !d.isCutOff(id, p, n) {
+		relievesEvacuated := d.img.Members[p.Leader].Evacuated && !d.img.Members[n].Evacuated
+		if p.Leader == metadata.NoNode || relievesEvacuated && !d.isCutOff(id, p, n) {
 			d.elect(id, p, n)
 		}
 	})

@@ -25,7 +25,9 @@ func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
 		return refuse(metadata.ErrInvalid, "%s: the cursor is %d bytes; at most %d are allowed", x.Partition, len(x.Cursor), CursorBytesMax)
 	}
 	equal := old.LeaderEpoch == x.LeaderEpoch && bytes.Equal(old.Cursor, x.Cursor)
-	if x.LeaderEpoch == old.LeaderEpoch && x.Seq != 0 && (x.Seq < old.Seq || x.Seq == old.Seq && !equal) {
+	sequenced := x.LeaderEpoch == old.LeaderEpoch && x.Seq != 0
+	stale := x.Seq < old.Seq || x.Seq == old.Seq && !equal
+	if sequenced && stale {
 		return refuse(metadata.ErrInvalidUpdateVersion, "%s: cursor %d arrived after cursor %d", x.Partition, x.Seq, old.Seq)
 	}
 	if _, known := d.img.Drains[x.Partition]; !known || !equal || x.Seq != old.Seq {

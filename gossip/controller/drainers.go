@@ -60,7 +60,8 @@ func (d *decider) drainer(p *metadata.PartitionState, now metadata.NodeID, load 
 	}
 	best := now
 	for _, n := range slices.Sorted(slices.Values(p.ISR)) {
-		if n != now && mayLead(d.img, p, n) && d.connected(n) && (best == now || load[n] < load[best]) {
+		eligible := n != now && mayLead(d.img, p, n) && d.connected(n)
+		if eligible && (best == now || load[n] < load[best]) {
 			best = n
 		}
 	}
@@ -92,12 +93,15 @@ func (d *decider) liveOf(n metadata.NodeID) Liveness { return d.live[d.img.Membe
 // to whichever reconnects first.
 func (d *decider) connected(n metadata.NodeID) bool {
 	l := d.liveOf(n)
-	return l.Alive && !d.img.Members[n].Evacuated && l.Uplink == UplinkUp && l.UplinkFor >= d.policy.DrainAfter
+	uplinkWorks := l.Uplink == UplinkUp && l.UplinkFor >= d.policy.DrainAfter
+	return l.Alive && !d.img.Members[n].Evacuated && uplinkWorks
 }
 
 // cutOff reports whether a drainer must be replaced because its uplink has been down for DrainAfter. An
 // evacuated gateway is also replaced if it is draining on behalf of another leader.
 func (d *decider) cutOff(n metadata.NodeID, away bool) bool {
 	l := d.liveOf(n)
-	return l.Alive && (l.Uplink == UplinkDown && l.UplinkFor >= d.policy.DrainAfter || away && d.img.Members[n].Evacuated)
+	uplinkFailed := l.Uplink == UplinkDown && l.UplinkFor >= d.policy.DrainAfter
+	evacuatedDelegate := away && d.img.Members[n].Evacuated
+	return l.Alive && (uplinkFailed || evacuatedDelegate)
 }

@@ -60,7 +60,8 @@ func (d *draft) electUnclean(e *metadata.Elect, p *metadata.PartitionState) meta
 		n = d.uncleanLeader(p)
 	}
 	m, ok := d.img.Members[n]
-	if n == metadata.NoNode || !ok || m.Fenced || !p.IsReplica(n) {
+	available := n != metadata.NoNode && ok && !m.Fenced
+	if !available || !p.IsReplica(n) {
 		return refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced or has no replica", e.Partition, d.img.NameOf(n))
 	}
 	next := *p

@@ -24,7 +24,7 @@ func ValidateImage(img *metadata.Image) error {
 		}
 		names[m.Name] = n
 	}
-	if len(img.Members) > metadata.MembersMax || len(img.Streams) > metadata.StreamsMax || countPartitions(img) > PartitionsMax || len(img.Sources) > SourcesMax {
+	if exceedsLimits(img) {
 		return fmt.Errorf("%d members, %d streams, %d partitions, %d sources: too many", len(img.Members), len(img.Streams), countPartitions(img), len(img.Sources))
 	}
 	if err := cmp.Or(checkDrains(img), checkClocks(img), checkSources(img)); err != nil {
@@ -44,13 +44,33 @@ func ValidateImage(img *metadata.Image) error {
 	return err
 }
 
+// exceedsLimits reports whether an image has too many members, streams, partitions or sources.
+func exceedsLimits(img *metadata.Image) bool {
+	switch {
+	case len(img.Members) > metadata.MembersMax,
+		len(img.Streams) > metadata.StreamsMax,
+		countPartitions(img) > PartitionsMax,
+		len(img.Sources) > SourcesMax:
+		return true
+	}
+	return false
+}
+
+// isValidDrainer reports whether n may be stored as the assigned drainer of p. 0 stands for the leader.
+func isValidDrainer(img *metadata.Image, p *metadata.PartitionState, n metadata.NodeID) bool {
+	if n == 0 {
+		return true
+	}
+	return n > 0 && n != p.Leader && mayLead(img, p, n)
+}
+
 func checkDrains(img *metadata.Image) error {
 	for id, x := range img.Drains {
 		p := img.Partition(id)
 		switch {
 		case p == nil || x.LeaderEpoch > p.LeaderEpoch || len(x.Cursor) > CursorBytesMax:
 			return fmt.Errorf("drain of %s: no such partition or epoch (%d), or the cursor is too large", id, x.LeaderEpoch)
-		case x.Node < 0 || x.Node > 0 && (x.Node == p.Leader || !mayLead(img, p, x.Node)) || x.Epoch < 0:
+		case !isValidDrainer(img, p, x.Node) || x.Epoch < 0:
 			return fmt.Errorf("%s has drainer %d (epoch %d), which is its leader, fenced or not in sync", id, x.Node, x.Epoch)
 		}
 	}
@@ -60,7 +80,8 @@ func checkDrains(img *metadata.Image) error {
 func checkClocks(img *metadata.Image) error {
 	indexes := map[uint64]bool{}
 	for boot, c := range img.Clocks {
-		if len(img.Clocks) > metadata.ClocksMax || boot == "" || c.Index > img.Index || indexes[c.Index] {
+		badIndex := c.Index > img.Index || indexes[c.Index]
+		if len(img.Clocks) > metadata.ClocksMax || boot == "" || badIndex {
 			return fmt.Errorf("invalid clock, or too many (%d): %q, created at %d", len(img.Clocks), boot, c.Index)
 		}
 		indexes[c.Index] = true
@@ -75,6 +96,15 @@ func checkSources(img *metadata.Image) error {
 		}
 	}
 	return nil
+}
+
+// hasValidLastISR reports whether LastISR is set exactly when the ISR is empty, and contains only replicas.
+// LastLost and LastLogs may be set only along with it.
+func hasValidLastISR(p *metadata.PartitionState) bool {
+	if len(p.LastISR) == 0 {
+		return len(p.ISR) > 0 && !p.LastLost && p.LastLogs.Store == ""
+	}
+	return len(p.ISR) == 0 && len(without(p.LastISR, p.Replicas...)) == 0
 }
 
 func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.PartitionState) error {
@@ -94,7 +124,7 @@ func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.Pa
 		return fmt.Errorf("no replicas, or duplicates")
 	case len(without(p.ISR, p.Replicas...)) > 0 || hasDuplicates(p.ISR):
 		return fmt.Errorf("the ISR has duplicates, or members that are not replicas")
-	case len(without(p.LastISR, p.Replicas...)) > 0 || (len(p.ISR) == 0) != (len(p.LastISR) > 0) || (p.LastLost || p.LastLogs.Store != "") && len(p.LastISR) == 0:
+	case !hasValidLastISR(p):
 		return fmt.Errorf("LastISR is not a replica, or does not match the ISR")
 	case !slices.Equal(p.ELR, nextELR(img.Streams[id.Stream].Config, p, p)):
 		return fmt.Errorf("the ELR has members that are in sync or are not replicas, or the partition can acknowledge records without them")
@@ -160,8 +190,13 @@ func checkEpochs(b, a *metadata.PartitionState, isNewEra bool) error {
 	if isNewEra {
 		step = min(max(partitionRise, metadata.EpochGap), metadata.EpochGap+metadata.EpochSpread-1)
 	}
-	switch changed := !equalState(b, a) || leaderRise != 0; {
-	case leaderRise != 0 && leaderRise != step || partitionRise != 0 && partitionRise != step:
+	validDelta := func(delta int32) bool { return delta == 0 || delta == step }
+	changed := !equalState(b, a) || leaderRise != 0
+	hadLeader := b.Leader != metadata.NoNode
+	newSoleLeader := leaderRise != 0 && len(a.ISR) == 1
+	replacedISR := len(a.ISR) > 0 && len(b.Removing) == 0 && !slices.ContainsFunc(a.ISR, b.InISR)
+	switch {
+	case !validDelta(leaderRise) || !validDelta(partitionRise):
 		return fmt.Errorf("an epoch decreased, or increased by more than one step")
 	case changed != (partitionRise == step):
 		return fmt.Errorf("the partition epoch must increase with every change, and only then")
@@ -169,11 +204,11 @@ func checkEpochs(b, a *metadata.PartitionState, isNewEra bool) error {
 		return fmt.Errorf("a replica that was not in sync became eligible")
 	case a.Leader != b.Leader && leaderRise == 0:
 		return fmt.Errorf("a new leader in the same epoch")
-	case a.Unclean < b.Unclean || a.Unclean > b.Unclean && (leaderRise == 0 || len(a.ISR) != 1):
+	case a.Unclean < b.Unclean || a.Unclean > b.Unclean && !newSoleLeader:
 		return fmt.Errorf("an unclean election must begin a leader epoch with one replica in sync")
-	case a.Unclean == b.Unclean && b.Leader != metadata.NoNode && len(a.ISR) > 0 && len(b.Removing) == 0 && !slices.ContainsFunc(a.ISR, b.InISR):
+	case a.Unclean == b.Unclean && hadLeader && replacedISR:
 		return fmt.Errorf("no member of the old ISR is in the new one")
-	case b.Leader == metadata.NoNode && len(without(a.ISR, b.ISR...)) > 0 && (leaderRise == 0 || len(a.ISR) != 1):
+	case !hadLeader && len(without(a.ISR, b.ISR...)) > 0 && !newSoleLeader:
 		return fmt.Errorf("a partition without a leader must resume in a new leader epoch, with one replica in sync")
 	}
 	return nil

@@ -25,7 +25,12 @@ func (d *decider) isCutOff(id metadata.PartitionID, p *metadata.PartitionState, 
 		up++
 	}
 	canPropose := !slices.ContainsFunc(d.live[name].Unreached, func(other string) bool { return d.live[other].LeadsQuorum })
-	return failing > 0 && (!canPropose || replicas < MinInsync(d.img.Streams[id.Stream].Config, p.Settled()) || 2*failing > up)
+	if failing == 0 {
+		return false
+	}
+	belowMinInsync := replicas < MinInsync(d.img.Streams[id.Stream].Config, p.Settled())
+	majorityFailing := 2*failing > up
+	return !canPropose || belowMinInsync || majorityFailing
 }
 
 // handicap ranks a gateway as the leader of a partition; 0 is best. A stalling disk only delays records,
@@ -45,7 +50,10 @@ func (d *decider) betterLeader(id metadata.PartitionID, p *metadata.PartitionSta
 	}
 	best, least := metadata.NoNode, d.handicap(id, p, p.Leader)
 	for _, n := range p.Replicas {
-		if m := d.img.Members[n]; least > 0 && mayLead(d.img, p, n) && d.usable(&m) && d.handicap(id, p, n) < least {
+		if least == 0 {
+			break
+		}
+		if m := d.img.Members[n]; mayLead(d.img, p, n) && d.usable(&m) && d.handicap(id, p, n) < least {
 			best, least = n, d.handicap(id, p, n)
 		}
 	}

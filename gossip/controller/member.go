@@ -89,7 +89,8 @@ func neededBy(img *metadata.Image, m *metadata.Member) []metadata.PartitionID {
 	each(img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		others := len(without(p.ISR, m.ID))
 		short := others < min(len(p.ISR), MinInsync(img.Streams[id.Stream].Config, p.Settled()))
-		if p.InISR(m.ID) && (others == 0 || short) || slices.Contains(p.LastISR, m.ID) {
+		neededInISR := p.InISR(m.ID) && (others == 0 || short)
+		if neededInISR || slices.Contains(p.LastISR, m.ID) {
 			out = append(out, id)
 		}
 	})

@@ -32,7 +32,11 @@ func (d *decider) preferred() {
 func (d *decider) fewest(id metadata.PartitionID, p *metadata.PartitionState, leads map[metadata.NodeID]int) metadata.NodeID {
 	best := p.Replicas[0]
 	for _, n := range p.Replicas[1:] {
-		if d.mayTakeOver(id, p, n) && (leads[n] < leads[best] || best == p.Replicas[0] && d.isGone(best)) {
+		if !d.mayTakeOver(id, p, n) {
+			continue
+		}
+		preferredIsDead := best == p.Replicas[0] && d.isGone(best)
+		if leads[n] < leads[best] || preferredIsDead {
 			best = n
 		}
 	}

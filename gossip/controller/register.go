@@ -28,7 +28,9 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 		return res
 	}
 	otherCard := known && old.StoreID != r.StoreID
-	newIncarnation := !known || otherCard || old.StoreIncarnation != r.StoreIncarnation || r.Unclean && !old.Unclean
+	restarted := otherCard || old.StoreIncarnation != r.StoreIncarnation
+	newLoss := r.Unclean && !old.Unclean
+	newIncarnation := !known || restarted || newLoss
 
 	m := old
 	if !known {

@@ -148,7 +148,8 @@ func (d *decider) missing(candidates []metadata.Member) (n int) {
 func leastNeeded(p *metadata.PartitionState, of []metadata.NodeID) metadata.NodeID {
 	out := of[len(of)-1]
 	for _, n := range of {
-		if n != p.Leader && (p.InISR(out) || out == p.Leader || !p.InISR(n)) {
+		outIsNeeded := p.InISR(out) || out == p.Leader
+		if n != p.Leader && (outIsNeeded || !p.InISR(n)) {
 			out = n
 		}
 	}

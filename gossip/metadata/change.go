@@ -58,7 +58,7 @@ type Form struct{ Site string }
 // Salt and Spread are random, because clones of a site may begin the same generation. Salt distinguishes
 // their records upstream. Spread distinguishes their epochs, which replicas use to compare logs.
 type BeginEra struct {
-	Era    uint64
+	Era    uint64 `msgpack:"Era"`
 	Salt   uint64 `msgpack:",omitempty"`
 	Spread uint16 `msgpack:",omitempty"` // less than EpochSpread
 }
@@ -87,7 +87,7 @@ type Register struct {
 	// SetAside lists complete previous logs that the gateway has orphaned and keeps on its disk next to its
 	// current ones, each with the incarnation in which it was orphaned. The gateway drains them itself. Only
 	// the last AsideMax are stored.
-	SetAside     []Logs `msgpack:",omitempty"`
+	SetAside     []Logs `msgpack:"SetAside,omitempty"`
 	Unreplicated int64  `msgpack:",omitempty"` // see Member
 }
 

@@ -43,7 +43,7 @@ type Member struct {
 	Unclean bool
 	// HasLost reports whether the current StoreID was ever registered as Unclean.
 	HasLost  bool   `msgpack:",omitempty"`
-	SetAside []Logs `msgpack:",omitempty"` // see Register
+	SetAside []Logs `msgpack:"SetAside,omitempty"` // see Register
 	// Unreplicated is the number of undrained records on this gateway that belong to no partition of the
 	// site: those in its dead-letter queue and in orphaned logs that have not been adopted. They would be
 	// lost with its disk. It may be an overestimate.
@@ -213,7 +213,7 @@ type Image struct {
 	Clocks  map[string]Clock  // by boot ID; at most ClocksMax
 	Losses  []Loss            // oldest first; replace the slice instead of modifying it
 	NextID  NodeID            // ID for the next new member
-	Era     uint64            // the current cluster generation; see BeginEra
+	Era     uint64            `msgpack:"Era"` // the current cluster generation; see BeginEra
 	Salt    uint64            // from that BeginEra; 0 if there was none
 }
 

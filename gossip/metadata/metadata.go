@@ -135,7 +135,7 @@ type StreamConfig struct {
 	// delay between 0 and CommitLatencyMax that keeps the store within its daily write budget. A commit
 	// starts early once it reaches CommitBytes.
 	CommitWindow     time.Duration `toml:"commit_window"`
-	CommitLatencyMax time.Duration `toml:"commit_latency_max"`
+	CommitLatencyMax time.Duration `msgpack:"CommitLatencyMax" toml:"commit_latency_max"`
 	CommitBytes      int           // CommitBytesDefault, unless set by a gateway running version 0.9.0
 
 	// SiteOnly means that the records are never sent upstream (drain = false). Retention then does not wait
@@ -224,6 +224,10 @@ func (c StreamConfig) Validate() error {
 	if err := ValidateStreamName(c.Name); err != nil {
 		return err
 	}
+	maxMinInsync := ReplicasMax
+	if c.Replicas > 0 {
+		maxMinInsync = min(c.Replicas, ReplicasMax)
+	}
 	switch {
 	case c.Partitions < 1 || c.Partitions > PartitionsMax:
 		return fmt.Errorf("stream %q: partitions is %d; must be 1 to %d", c.Name, c.Partitions, PartitionsMax)
@@ -245,7 +249,7 @@ func (c StreamConfig) Validate() error {
 		return fmt.Errorf("stream %q: retention_bytes is %d; it can't be negative", c.Name, c.RetentionBytes)
 	case c.Replicas < 0 || c.Replicas > ReplicasMax:
 		return fmt.Errorf("stream %q: replicas is %d; must be 0 (the site's default) to %d", c.Name, c.Replicas, ReplicasMax)
-	case c.MinInsync < 0 || c.MinInsync > ReplicasMax || c.Replicas > 0 && c.MinInsync > c.Replicas:
+	case c.MinInsync < 0 || c.MinInsync > maxMinInsync:
 		return fmt.Errorf("stream %q: min_insync is %d; must be 0 (the default) to the number of replicas", c.Name, c.MinInsync)
 	}
 	return nil
@@ -258,7 +262,8 @@ func ValidateStreamName(name string) error {
 	if IsReserved(name) {
 		limit += reservedRoom
 	}
-	if name == "" || name == "." || name == ".." || len(name) > limit {
+	onlyDots := name == "." || name == ".."
+	if name == "" || onlyDots || len(name) > limit {
 		return fmt.Errorf("stream name %q: needs 1 to %d characters, and the names . and .. are taken", name, limit)
 	}
 	for _, r := range name {

@@ -6,7 +6,7 @@ import "github.com/vmihailenco/msgpack/v5"
 // value CodecZstd means gzip, the default codec, and real zstd is marked with a separate flag.
 type storedStream struct {
 	streamFields `msgpack:",inline"`
-	IsZstd       bool `msgpack:",omitempty"` // if false, CodecZstd means gzip
+	IsZstd       bool `msgpack:"IsZstd,omitempty"` // if false, CodecZstd means gzip
 }
 
 // streamFields is StreamConfig without its methods.

@@ -96,5 +96,10 @@ func (q *Quorum) lastCommitted() entryID {
 // a snapshot cannot be compared.
 func (q *Quorum) lacks(e entryID) bool {
 	term, _ := q.store.termOf(e.index) // 0 if unreadable
-	return e.term > 0 && (e.index > q.raft.LastIndex() || term > 0 && term != e.term)
+	if e.term == 0 {
+		return false
+	}
+	pastEnd := e.index > q.raft.LastIndex()
+	termDiffers := term > 0 && term != e.term
+	return pastEnd || termDiffers
 }

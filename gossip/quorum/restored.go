@@ -93,7 +93,9 @@ func (q *Quorum) mayVote(b ballot) (yes bool, term uint64) {
 // gateways of a site were restored, the one with the newest disk image becomes the leader. An unresponsive
 // voter delays the vote by queryTimeout, once per candidate.
 func (q *Quorum) hasLongest(b ballot) bool {
-	if known := q.restored.longest.Load(); !b.pre && known != nil && known.candidate == b.candidate && known.last == b.last {
+	known := q.restored.longest.Load()
+	checked := known != nil && known.candidate == b.candidate && known.last == b.last
+	if checked && !b.pre {
 		return true
 	}
 	others := slices.DeleteFunc(votersOf(q.Servers()), func(name string) bool { return name == q.c.Name || name == b.candidate })
@@ -151,7 +153,8 @@ func (q *Quorum) compareEntries(a *raft.AppendEntriesRequest) error {
 			_, err = q.agrees(entryID{l.Index, l.Term}, applied)
 		}
 	}
-	if err == nil && known && len(a.Entries) == 0 && a.PrevLogEntry >= a.LeaderCommitIndex {
+	upToDate := len(a.Entries) == 0 && a.PrevLogEntry >= a.LeaderCommitIndex
+	if err == nil && known && upToDate {
 		q.restored.firstTerm.Store(0)
 	}
 	return err

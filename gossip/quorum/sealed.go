@@ -87,7 +87,9 @@ func verifyLog(tx *bolt.Tx, snapshot uint64) error {
 			return fmt.Errorf("log key %x: %w", k, errDamaged)
 		}
 		index := binary.BigEndian.Uint64(k)
-		if next == 0 && index > snapshot+1 || next != 0 && index != next {
+		gapAfterSnapshot := next == 0 && index > snapshot+1
+		gapInLog := next != 0 && index != next
+		if gapAfterSnapshot || gapInLog {
 			return fmt.Errorf("log entry %d follows %d (snapshot: %d): %w", index, max(next, 1)-1, snapshot, errDamaged)
 		}
 		next = index + 1

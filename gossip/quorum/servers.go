@@ -70,7 +70,13 @@ func (k *Keeper) isReady(ctx context.Context, s step, img *metadata.Image) bool 
 	}
 	if s.do == add {
 		_, isMember := img.Member(s.server.Name)
-		return a.Site == img.Site && isMember || (a.Site == img.Site || a.Site == "") && a.Last == 0
+		switch a.Site {
+		case img.Site:
+			return isMember || a.Last == 0
+		case "":
+			return a.Last == 0
+		}
+		return false
 	}
 	r := k.Quorum.raft
 	return a.Site == img.Site && a.LastTerm == r.CurrentTerm() && a.Applied+caughtUp >= r.LastIndex()
@@ -150,7 +156,10 @@ func (v *view) removals() (list []step) {
 		if _, ok := v.img.Member(s.Name); ok || s.Name == v.self {
 			continue
 		}
-		if _, seen := v.member(s.Name); v.removed(s.Name) || !seen && v.leading > unseenGrace || v.deadFor(s.Name) > v.replaceAfter {
+		_, seen := v.member(s.Name)
+		neverSeen := !seen && v.leading > unseenGrace
+		overdue := v.deadFor(s.Name) > v.replaceAfter
+		if v.removed(s.Name) || neverSeen || overdue {
 			list = append(list, step{remove, s})
 		}
 	}
@@ -161,13 +170,18 @@ func (v *view) removals() (list []step) {
 func (v *view) removed(name string) bool {
 	_, is := v.img.Member(name)
 	m, seen := v.member(name)
-	return !is && seen && m.Meta.Formed == v.img.Site && m.Meta.Incarnation > 0
+	wasRegistered := seen && m.Meta.Formed == v.img.Site && m.Meta.Incarnation > 0
+	return wasRegistered && !is
 }
 
 // moves returns the servers that have a new address.
 func (v *view) moves() (list []step) {
 	for _, s := range v.servers {
-		if m, ok := v.member(s.Name); ok && present(m) && m.Meta.Address != "" && m.Meta.Address != s.Address {
+		m, ok := v.member(s.Name)
+		if !ok || !present(m) {
+			continue
+		}
+		if m.Meta.Address != "" && m.Meta.Address != s.Address {
 			s.Address = m.Meta.Address
 			list = append(list, step{move, s})
 		}

@@ -265,7 +265,8 @@ func (s *store) isNew() (yes bool, err error) {
 		entry, _ := tx.Bucket(bucketLog).Cursor().First()
 		snapshot, _ := tx.Bucket(bucketSnapshots).Cursor().First()
 		stable := tx.Bucket(bucketStable)
-		yes = entry == nil && snapshot == nil && stable.Get(keyVote) == nil && stable.Get(keySite) == nil
+		emptyLog := entry == nil && snapshot == nil
+		yes = emptyLog && stable.Get(keyVote) == nil && stable.Get(keySite) == nil
 		return nil
 	})
 	return yes, err

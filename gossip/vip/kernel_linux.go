@@ -209,7 +209,8 @@ func (k *kernel) hold() error {
 	} else {
 		err = k.renew()
 	}
-	if err == nil && k.prefix.Addr().Is4() && (k.renewals < 4 || k.renewals%announceEvery == 0) {
+	announceDue := k.renewals < 4 || k.renewals%announceEvery == 0
+	if err == nil && k.prefix.Addr().Is4() && announceDue {
 		err = k.announce()
 	}
 	k.renewals++

@@ -155,7 +155,8 @@ func (l *lease) receive(m message) {
 			}
 		}
 	case grant:
-		if m.Process == l.process && m.Round == l.round && slices.Contains(l.voters, m.From) && !slices.Contains(l.granted, m.From) {
+		forThisRound := m.Process == l.process && m.Round == l.round
+		if forThisRound && slices.Contains(l.voters, m.From) && !slices.Contains(l.granted, m.From) {
 			l.granted = append(l.granted, m.From)
 		}
 	case clients:
@@ -181,8 +182,15 @@ func (l *lease) receive(m message) {
 // promise too, so that they know who the owner is.
 func (l *lease) consider(m message, now time.Time) {
 	isSame, isRenewal := m.Process == l.promise.Process, m.Address != ""
-	if m.Voters != l.votersHash || !isSame && now.Before(l.promiseEnd) || !isRenewal && now.Before(l.quietUntil) || isSame && m.Round < l.promise.Round {
-		return
+	switch {
+	case m.Voters != l.votersHash:
+		return // the sender has a different set of voters
+	case !isSame && now.Before(l.promiseEnd):
+		return // the address is promised to another process
+	case !isRenewal && now.Before(l.quietUntil):
+		return // only renewals are granted after startup or a change of voters
+	case isSame && m.Round < l.promise.Round:
+		return // a late request from an earlier round
 	}
 	if !isSame {
 		l.endSearch()

@@ -73,8 +73,11 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 		q.paused, q.retryAt = true, now
 	}
 	q.inDoubt = q.inDoubt || !isNotTaken(err)
+	fromMemory := it.next == 0
+	headOfWindow := len(q.window) > 0 && q.window[0] == it
+	followOnGap := isGap(err) && !a.first && q.stale == 0
 	switch {
-	case isRefusal(err) && it.next == 0 && len(q.window) > 0 && q.window[0] == it:
+	case isRefusal(err) && fromMemory && headOfWindow:
 		// Fail the batch with the error. This does not apply to parked batches, which are resent instead.
 		q.window = pop(q.window)
 		q.answer(it, -1, err)
@@ -86,7 +89,7 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 		// The leader had responded to all earlier batches when this one was sent, so it must have forgotten
 		// the producer ID.
 		q.mustRenew = true
-	case (a.first || q.stale > 0 || !isGap(err)) && !now.Before(q.retryAt):
+	case !followOnGap && !now.Before(q.retryAt):
 		// A gap usually results from an earlier batch's error, which has already set the backoff. But it can
 		// persist while a previous leader has yet to respond.
 		q.backOff(now)
@@ -119,7 +122,9 @@ func (q *Queue) backOff(now time.Time) { q.retryAt = now.Add(q.backoff.NextExact
 // isBlocked reports whether sending has to wait for an event. Batches cannot be renumbered while an attempt
 // or the store is reading their bytes, or while the last Remap is being saved.
 func (q *Queue) isBlocked() bool {
-	return q.saving || (q.mustRenew || q.freeNumber.ID != 0) && (q.stale > 0 || len(q.parking) > 0)
+	mustRenumber := q.mustRenew || q.freeNumber.ID != 0
+	bytesInUse := q.stale > 0 || len(q.parking) > 0
+	return q.saving || mustRenumber && bytesInUse
 }
 
 // resume unpauses the queue once all attempts have completed and the backoff has elapsed, so that batches are

@@ -275,7 +275,9 @@ func (q *Queue) nextTick() (at time.Time) {
 			sooner(since.Add(RefuseAfter))
 		}
 	}
-	if q.paused && len(q.inFlight) == 0 && !q.isBlocked() && (len(q.window)+len(q.fresh) > 0 || q.pos < q.end) {
+	canResume := q.paused && len(q.inFlight) == 0 && !q.isBlocked()
+	hasBatches := len(q.window)+len(q.fresh) > 0 || q.pos < q.end
+	if canResume && hasBatches {
 		sooner(q.retryAt)
 	}
 	return at

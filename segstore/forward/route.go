@@ -98,8 +98,11 @@ func (r *route) checkWritable() error {
 func (r *route) setMetadata(s *metadata.PartitionState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.closed || s == nil || s.Leader == metadata.NoNode || s.LeaderEpoch == r.leaderEpoch && s.PartitionEpoch == r.partitionEpoch {
+	if r.closed || s == nil || s.Leader == metadata.NoNode {
 		return
+	}
+	if s.LeaderEpoch == r.leaderEpoch && s.PartitionEpoch == r.partitionEpoch {
+		return // nothing has changed
 	}
 	hasNewLeader := s.LeaderEpoch != r.leaderEpoch
 	r.leaderEpoch, r.partitionEpoch = s.LeaderEpoch, s.PartitionEpoch

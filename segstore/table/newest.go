@@ -111,7 +111,8 @@ func (t *Table) AwaitInSync(ctx context.Context) {
 	for {
 		self, _ := t.c.Replicas.Self()
 		p := t.c.Replicas.Image().Partition(t.id)
-		if p == nil || p.Leader == metadata.NoNode || self == metadata.NoNode || p.InISR(self) {
+		hasLeader := p != nil && p.Leader != metadata.NoNode
+		if !hasLeader || self == metadata.NoNode || p.InISR(self) {
 			return
 		}
 		select {

@@ -54,15 +54,22 @@ func (t *Table) compact(ctx context.Context, isDue bool) {
 	if v.appended > t.rewriteInterval(v.bytes) {
 		wanted = v.next
 	}
-	if !isDue && wanted == 0 && v.requested <= v.oldest || !t.reportNeeded() {
+	hasWork := isDue || wanted != 0 || v.oldest < v.requested
+	if !hasWork || !t.reportNeeded() {
 		return
 	}
 	switch {
 	case v.oldest < v.requested && t.role() == replica.RoleLeader:
 		t.rewrite(v)
-	case wanted > 0 && t.role() == replica.RoleLeader && (v.requested >= t.lastRequest || time.Since(t.lastRequestAt) >= requestAgain):
+	case wanted > 0 && t.role() == replica.RoleLeader && !t.isRequestPending(v):
 		t.request(ctx, wanted)
 	}
+}
+
+// isRequestPending reports whether this gateway's last rewrite request has yet to appear in the log and is too
+// recent to retry.
+func (t *Table) isRequestPending(v *values) bool {
+	return v.requested < t.lastRequest && time.Since(t.lastRequestAt) < requestAgain
 }
 
 // rewriteInterval returns how many bytes are appended between rewrites, given the size of the live values. A

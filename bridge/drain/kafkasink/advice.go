@@ -119,7 +119,11 @@ func (s *Sink) connectError(err error) error {
 		return fmt.Errorf("the upstream rejects %s or the password: correct user and password_file in [uplink.kafka.sasl] (%w)", user, err)
 	case is(kafka.ErrTLS):
 		return fmt.Errorf("the upstream requires TLS on this port: set enabled = true in [uplink.kafka.tls] (%w)", err)
-	case !is(io.ErrUnexpectedEOF) || s.uplink.Status().ClusterID != "" || c.TLS != nil && c.SASL != nil:
+	case !is(io.ErrUnexpectedEOF):
+		return err
+	case s.uplink.Status().ClusterID != "": // this config has worked before
+		return err
+	case c.TLS != nil && c.SASL != nil: // there is nothing left to enable
 		return err
 	case c.TLS != nil:
 		return fmt.Errorf("the upstream closes every connection; it may require a user: [uplink.kafka.sasl] (%w)", err)

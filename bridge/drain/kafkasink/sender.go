@@ -199,7 +199,9 @@ func (p *producerBatch) refusalError(r kafka.Produced) error {
 func (p *producerBatch) invalidRange(indexes []int32) (r drain.Range) {
 	slices.Sort(indexes)
 	for i, index := range indexes {
-		if index < 0 || index >= p.count || i > 0 && index != indexes[i-1]+1 {
+		inBatch := 0 <= index && index < p.count
+		contiguous := i == 0 || index == indexes[i-1]+1
+		if !inBatch || !contiguous {
 			break
 		}
 		if i == 0 {

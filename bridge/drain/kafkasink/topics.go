@@ -88,7 +88,8 @@ func (s *Sink) topic(ctx context.Context, name, stream string, isStale bool) (*k
 		return nil, kafka.Topic{}, err
 	}
 	topic, known := cluster.Topics[name]
-	if !known || topic.Err != nil || s.topics.clearStale(state) || isStale {
+	usable := known && topic.Err == nil
+	if !usable || s.topics.clearStale(state) || isStale {
 		if cluster, err = s.uplink.Refresh(ctx); err != nil {
 			return nil, kafka.Topic{}, err
 		}

@@ -207,7 +207,10 @@ func (l *Lease) keep(ctx context.Context) {
 func (l *Lease) end(now bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.ended = !l.used && l.inFlight == 0 && time.Now().After(l.lateUntil) && time.Now().Before(l.until()) && (now || time.Since(l.unusedSince) >= KeepTime)
+	idle := !l.used && l.inFlight == 0 && time.Now().After(l.lateUntil)
+	valid := time.Now().Before(l.until())
+	due := now || time.Since(l.unusedSince) >= KeepTime
+	l.ended = idle && valid && due
 	return l.ended
 }
 

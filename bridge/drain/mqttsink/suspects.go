@@ -69,11 +69,16 @@ const (
 // find returns the suspect that contains a record, or nil. The caller must hold s.mu.
 func (s *suspects) find(p metadata.PartitionID, offset int64) *suspect {
 	for _, u := range s.all {
-		if u.partition == p && u.first <= offset && offset <= u.last {
+		if u.contains(p, offset) {
 			return u
 		}
 	}
 	return nil
+}
+
+// contains reports whether the record at offset in partition p is in the suspect's range.
+func (u *suspect) contains(p metadata.PartitionID, offset int64) bool {
+	return u.partition == p && u.first <= offset && offset <= u.last
 }
 
 // mode returns how to send a record. cause is the last failure if the record is held.
@@ -120,7 +125,7 @@ func (s *suspects) arrived(p metadata.PartitionID, offset int64, inOrder bool) {
 	defer s.mu.Unlock()
 	for _, u := range s.all {
 		u.othersTaken = true
-		if inOrder && u.partition == p && u.first <= offset && offset <= u.last {
+		if inOrder && u.contains(p, offset) {
 			u.first, u.failures = offset+1, 0
 			if !u.alone { // the flow is not stuck; if a later record is the cause, it will get stuck there
 				u.first = u.last + 1
@@ -171,7 +176,10 @@ func (s *suspects) addFailure(p metadata.PartitionID, offset int64, reason strin
 	}
 	u.cause, u.othersTaken = cause, false
 	over := time.Since(u.since)
-	u.proven = u.proven || u.failures >= PoisonFailures && over >= s.minTime || over >= TroubleTime
+	failedRepeatedly := u.failures >= PoisonFailures && over >= s.minTime
+	if failedRepeatedly || over >= TroubleTime {
+		u.proven = true
+	}
 	if !u.proven {
 		return cause
 	}

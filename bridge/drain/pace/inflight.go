@@ -127,5 +127,8 @@ func (i *inflight) limit() int64 {
 func (l *Limiter) heldBack(c *class) bool {
 	f := &l.inflight
 	isLimited := l.cfg.LiveFirst && c.Backfill || c.Lane == ReplayLane
-	return isLimited && f.backfill > 0 && (f.probeRTT || f.backfill >= f.limit())
+	if !isLimited || f.backfill <= 0 {
+		return false
+	}
+	return f.probeRTT || f.backfill >= f.limit()
 }

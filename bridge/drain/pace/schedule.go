@@ -22,8 +22,9 @@ func ParseWindow(s string) (Window, error) {
 	bad := fmt.Errorf("%q is not a time window, such as \"02:00-05:00\", or \"22:00-06:00\" over midnight", s)
 	from, to, ok := strings.Cut(strings.ReplaceAll(s, " ", ""), "-")
 	w := Window{From: parseMinute(from), To: parseMinute(to)}
+	parsed := ok && w.From >= 0 && w.To >= 0
 	switch {
-	case !ok || w.From < 0 || w.To < 0 || w.From == minutesPerDay:
+	case !parsed || w.From == minutesPerDay:
 		return Window{}, bad
 	case w.From == w.To:
 		return Window{}, fmt.Errorf("%q is empty; \"00:00-24:00\" is the whole day", s)
@@ -34,9 +35,18 @@ func ParseWindow(s string) (Window, error) {
 // parseMinute parses a time of day in the form "hh:mm". It returns -1 if s is invalid.
 func parseMinute(s string) Minute {
 	hour, minute, ok := strings.Cut(s, ":")
+	if !ok || len(minute) != 2 {
+		return -1
+	}
 	h, err := strconv.ParseUint(hour, 10, 8)
-	m, err2 := strconv.ParseUint(minute, 10, 8)
-	if !ok || err != nil || err2 != nil || len(minute) != 2 || m > 59 || h > 24 || h == 24 && m > 0 {
+	if err != nil {
+		return -1
+	}
+	m, err := strconv.ParseUint(minute, 10, 8)
+	if err != nil {
+		return -1
+	}
+	if m > 59 || h*60+m > minutesPerDay {
 		return -1
 	}
 	return Minute(h*60 + m)
@@ -73,7 +83,8 @@ func (s schedule) at(now time.Time) (open bool, until time.Time) {
 		for _, w := range s {
 			for _, m := range [2]Minute{w.From, w.To} {
 				t := onDay(now, day, m)
-				if t.After(now) && s.contains(t) != open && (until.IsZero() || t.Before(until)) {
+				changes := t.After(now) && s.contains(t) != open
+				if changes && (until.IsZero() || t.Before(until)) {
 					until = t
 				}
 			}

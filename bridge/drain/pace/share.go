@@ -64,7 +64,14 @@ func (l *Limiter) anyWaiting() bool {
 func (l *Limiter) next() *class {
 	var best *class
 	for _, c := range l.order {
-		if len(c.queue) > 0 && (c.deficit < deficitMin || l.rate() == 0) && !l.heldBack(c) && (best == nil || c.start < best.start) {
+		if len(c.queue) == 0 {
+			continue
+		}
+		hasTokens := c.deficit < deficitMin || l.rate() == 0
+		if !hasTokens || l.heldBack(c) {
+			continue
+		}
+		if best == nil || c.start < best.start {
 			best = c
 		}
 	}

@@ -37,7 +37,8 @@ type ClassStatus struct {
 
 // Limits reports whether the limiter is closed, or has a cap, a daily budget or a schedule.
 func (s *Status) Limits() bool {
-	return !s.Open || s.BytesPerSecond > 0 || s.DailyBytes > 0 || len(s.Schedule) > 0
+	limited := s.BytesPerSecond > 0 || s.DailyBytes > 0 || len(s.Schedule) > 0
+	return !s.Open || limited
 }
 
 // IsSpent reports whether the daily budget is exhausted.

@@ -121,7 +121,11 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 func usedBytes(run []byte, next int64) (used int) {
 	for at := int64(-1); ; {
 		h, err := batch.ParseHeader(run[used:])
-		if err != nil || h.NextOffset() > next || at >= 0 && h.BaseOffset != at {
+		if err != nil {
+			return used
+		}
+		contiguous := at < 0 || h.BaseOffset == at
+		if !contiguous || h.NextOffset() > next {
 			return used
 		}
 		used += h.Size()

@@ -109,8 +109,14 @@ type Options struct {
 
 // mustRebuild reports whether the records of a stored batch have to change, apart from their timestamps.
 func (o *Options) mustRebuild(h *batch.Header) bool {
-	return o.Identified || o.OwnTime || o.Envelope || o.From > h.BaseOffset || !o.reads(h.Codec()) ||
-		o.RecordsMax > 0 && h.Count > o.RecordsMax || o.BytesMax > 0 && h.Size() > o.BytesMax
+	changesRecords := o.Identified || o.OwnTime || o.Envelope
+	if changesRecords || !o.reads(h.Codec()) {
+		return true
+	}
+	startsInside := o.From > h.BaseOffset
+	tooManyRecords := o.RecordsMax > 0 && h.Count > o.RecordsMax
+	tooLarge := o.BytesMax > 0 && h.Size() > o.BytesMax
+	return startsInside || tooManyRecords || tooLarge
 }
 
 // needsCompression reports whether a stored batch is uncompressed only because it is small.
@@ -178,7 +184,8 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (Piece, error) {
 	s = cmp.Or(s, plain)
 	stamps := s.storedStamps(b, &h, &o.Times)
 	isRetimed := stamps.Retimed > 0 || !o.Times.keeps(h.MaxTimestamp)
-	if isAlone := o.omitsHeaders && h.Count == 1; isAlone && isRetimed && !o.mustRebuild(&h) {
+	atSizeLimit := o.omitsHeaders && h.Count == 1
+	if atSizeLimit && isRetimed && !o.mustRebuild(&h) {
 		// If it were recompressed, the record might no longer fit.
 		return copied(scratch, b, moveTimes(&h, o.Times.Now-h.MaxTimestamp), len(b), stamps)
 	}

@@ -27,8 +27,14 @@ const (
 // f.mu must be held.
 func (f *Fanout) attach(pr *partitionReader) {
 	p, r := pr.partition, pr.reader
-	if r.holds > 0 || len(r.retained) > 0 || pr.users == 0 || pr.isWaiting || pr.tail.Load() != nil {
-		return // a reader that is on hold or receiving retained messages is attached later, by resume
+	if r.isSuspended() {
+		return // resume attaches it later
+	}
+	if pr.users == 0 {
+		return // the reader has left the partition
+	}
+	if pr.isWaiting || pr.tail.Load() != nil {
+		return // already queued or attached
 	}
 	behind := p.live.next.Load() - pr.next
 	pr.isReturning = pr.isReturning && behind > f.limits.joinRecords
@@ -168,7 +174,8 @@ func (t *tail) continues(err error) bool {
 	t.members = slices.DeleteFunc(t.members, func(pr *partitionReader) bool { return pr.tail.Load() != t })
 	isLive := t.next.Load() >= t.p.live.next.Load()
 	isOver := t.reads >= f.limits.turnReads && len(f.queue) > 0
-	if len(t.members) > 0 && !isLive && !isOver && err == nil {
+	hasWork := len(t.members) > 0 && !isLive
+	if hasWork && !isOver && err == nil {
 		t.takeWaiting()
 		t.reads++
 		return true

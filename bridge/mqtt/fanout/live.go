@@ -25,5 +25,9 @@ func (r *Reader) IsLive() bool {
 	defer r.f.mu.RUnlock()
 	hasAbsent := slices.ContainsFunc(r.subscriptions, func(s *subscription) bool { return len(s.absent) > 0 })
 	isBehind := slices.ContainsFunc(r.partitions, func(pr *partitionReader) bool { return pr.tail.Load() != pr.partition.live })
-	return r.holds == 0 && len(r.retained) == 0 && !hasAbsent && !isBehind
+	return !r.isSuspended() && !hasAbsent && !isBehind
 }
+
+// isSuspended reports whether delivery from the log is suspended, because the reader is on hold or is still
+// receiving retained messages. Fanout.mu must be held.
+func (r *Reader) isSuspended() bool { return r.holds > 0 || len(r.retained) > 0 }

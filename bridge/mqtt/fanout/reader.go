@@ -182,8 +182,15 @@ func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.Partitio
 	if FilterOfShared(s.Filter) != "" {
 		return r.joinShare(s, partitions)
 	}
-	handling := s.Options.RetainHandling()
-	wantsRetained := r.f.c.Retained != nil && (handling == 0 || handling == 1 && !r.Has(s.Filter))
+	wantsRetained := false
+	if r.f.c.Retained != nil {
+		switch s.Options.RetainHandling() {
+		case 0: // on every SUBSCRIBE
+			wantsRetained = true
+		case 1: // only for a new subscription
+			wantsRetained = !r.Has(s.Filter)
+		}
+	}
 	sub, err := r.prepare(s, partitions)
 	if err != nil {
 		return err

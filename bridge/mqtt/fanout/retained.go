@@ -61,8 +61,11 @@ type choice struct {
 }
 
 func (c *choice) has(m *record.Message) bool {
-	next, ok := c.below[m.Partition]
-	return (ok && m.Offset < next || !ok && c.others) && !c.renewed[m.Topic]
+	included := c.others
+	if next, ok := c.below[m.Partition]; ok {
+		included = m.Offset < next
+	}
+	return included && !c.renewed[m.Topic]
 }
 
 // chooseRetained selects the retained messages of the partition only, or of all partitions if only is nil. It

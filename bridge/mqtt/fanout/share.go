@@ -207,7 +207,8 @@ func (s *Share) deliverAgain(id metadata.PartitionID, offset int64) bool {
 func FilterOfShared(name string) (filter string) {
 	rest, isShared := strings.CutPrefix(name, packet.SharedPrefix)
 	group, filter, _ := strings.Cut(rest, "/")
-	if !isShared || group == "" || strings.ContainsAny(group, "+#") || !packet.ValidFilter(filter) {
+	validGroup := group != "" && !strings.ContainsAny(group, "+#")
+	if !isShared || !validGroup || !packet.ValidFilter(filter) {
 		return ""
 	}
 	return filter

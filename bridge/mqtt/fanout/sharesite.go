@@ -395,7 +395,11 @@ func (s *Share) takeOver(id metadata.PartitionID, p *sharePosition, others map[s
 
 // continueFrom adopts the position in an entry if it is newer. positionsMu must be held.
 func (p *sharePosition) continueFrom(x *partEntry) {
-	if x == nil || x.Handovers < p.handovers || x.Handovers == p.handovers && x.Next >= p.next && p.next >= 0 {
+	if x == nil || x.Handovers < p.handovers {
+		return
+	}
+	startsNoLater := p.next >= 0 && p.next <= x.Next
+	if x.Handovers == p.handovers && startsNoLater {
 		return
 	}
 	p.handovers, p.next = x.Handovers, x.Next
@@ -532,9 +536,16 @@ func (s *Share) isDue(e *shareEntry, value []byte) bool {
 	if s.saved == nil {
 		return true
 	}
+	if bytes.Equal(value, s.saved) {
+		return false
+	}
+	if time.Since(s.savedAt) >= saveInterval {
+		return true
+	}
 	old := s.savedEntry
-	return !bytes.Equal(value, s.saved) && (time.Since(s.savedAt) >= saveInterval || !slices.Equal(e.Clients, old.Clients) || !maps.Equal(e.Away, old.Away) ||
-		!slices.EqualFunc(e.Parts, old.Parts, func(a, b partEntry) bool { return a.Serves == b.Serves && a.Handovers == b.Handovers }))
+	membersChanged := !slices.Equal(e.Clients, old.Clients) || !maps.Equal(e.Away, old.Away)
+	sameAssignment := func(a, b partEntry) bool { return a.Serves == b.Serves && a.Handovers == b.Handovers }
+	return membersChanged || !slices.EqualFunc(e.Parts, old.Parts, sameAssignment)
 }
 
 func (s *Share) put(gateway string, value []byte) bool {

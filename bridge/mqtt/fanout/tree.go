@@ -66,7 +66,9 @@ func (n *treeNode) drop(level string) {
 }
 
 func (n *treeNode) isEmpty() bool {
-	return n.subs == nil && n.only == nil && n.children == nil && n.plus == nil && n.hash == nil
+	hasNamedChild := n.only != nil || n.children != nil
+	hasWildcardChild := n.plus != nil || n.hash != nil
+	return n.subs == nil && !hasNamedChild && !hasWildcardChild
 }
 
 // insert adds sub under its filter.

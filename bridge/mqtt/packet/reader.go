@@ -65,7 +65,15 @@ func (r *Reader) Rest() io.Reader { return bytes.NewReader(r.buf[r.start:r.end])
 // Ready reports whether Next would return without reading from the source.
 func (r *Reader) Ready() bool {
 	h, n, err := ParseHeader(r.buf[r.start:r.end])
-	return err != nil || n > 0 && (n+h.Length > r.sizeMax && !r.isCutting || r.Buffered() >= n+h.Length)
+	if err != nil {
+		return true
+	}
+	if n == 0 { // the header is incomplete
+		return false
+	}
+	size := n + h.Length
+	tooLarge := size > r.sizeMax && !r.isCutting
+	return tooLarge || r.Buffered() >= size
 }
 
 // Next returns the next packet. The body is valid until the next call to Next or Shrink.

@@ -34,7 +34,8 @@ func ValidFilter(s string) bool {
 // Match reports whether a valid filter matches topic. A leading wildcard never matches a topic that starts
 // with $ (MQTT 5, section 4.7.2). Match does not allocate.
 func Match[T string | []byte](filter string, topic T) bool {
-	if len(topic) > 0 && topic[0] == '$' && (filter[0] == '+' || filter[0] == '#') {
+	systemTopic := len(topic) > 0 && topic[0] == '$'
+	if systemTopic && (filter[0] == '+' || filter[0] == '#') {
 		return false
 	}
 	j := 0
@@ -69,8 +70,10 @@ func Overlap(a, b string) bool {
 			return false
 		case !moreA && !moreB:
 			return true
-		case !moreA || !moreB:
-			return moreA && restA == "#" || moreB && restB == "#"
+		case !moreA:
+			return restB == "#"
+		case !moreB:
+			return restA == "#"
 		}
 		a, b = restA, restB
 	}

@@ -175,7 +175,11 @@ func (g *guard) isValid(first byte, body []byte) bool {
 	case packets.Connack << 4: // paho treats unknown return codes as success
 		isFirst := !g.hasConnack
 		g.hasConnack = true
-		return isFirst && len(body) == 2 && body[0] <= 1 && body[1] <= packets.ErrRefusedNotAuthorised
+		if !isFirst || len(body) != 2 {
+			return false
+		}
+		flags, code := body[0], body[1]
+		return flags <= 1 && code <= packets.ErrRefusedNotAuthorised
 	case packets.Pubrel<<4 | 2:
 		return len(body) == 2
 	case packets.Suback << 4:

@@ -23,7 +23,8 @@ func (v value) isCarried() bool {
 
 // Choose implements table.Config.Choose. It ensures that a migrated message never replaces another value.
 func Choose(key string, old, new []byte) table.Choice {
-	if len(old) > 0 && !isPosition(key) && value(new).isCarried() && !bytes.Equal(old, new) {
+	replacesMessage := len(old) > 0 && !isPosition(key)
+	if replacesMessage && value(new).isCarried() && !bytes.Equal(old, new) {
 		return table.Keep
 	}
 	return table.Replace

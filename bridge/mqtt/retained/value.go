@@ -186,7 +186,9 @@ func (v value) isUnstored() bool { return len(v) > 0 && v[0]&unstored != 0 }
 func (v value) repeats(old value) bool {
 	a, messageA := v.header()
 	b, messageB := old.header()
-	return a.kind == whole && b.kind == whole && (a.flags|b.flags)&expires == 0 && bytes.Equal(messageA, messageB)
+	bothInline := a.kind == whole && b.kind == whole
+	eitherExpires := (a.flags|b.flags)&expires != 0
+	return bothInline && !eitherExpires && bytes.Equal(messageA, messageB)
 }
 
 // message decodes the message in v. It returns nil if v is malformed or does not contain the message.

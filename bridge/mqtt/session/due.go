@@ -37,7 +37,11 @@ func (d *Durable) awayClient(id string) (a Away, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	e, cl := d.find(id), d.clients[id]
-	if e == nil || cl != nil && cl.conn != nil || d.isElsewhere(e) || d.sessionOf(e) == nil {
+	connectedHere := cl != nil && cl.conn != nil
+	if connectedHere || d.isElsewhere(e) {
+		return a, false
+	}
+	if e == nil || d.sessionOf(e) == nil {
 		return a, false
 	}
 	a = Away{Client: ClientID(id), User: e.User, For: -1}
@@ -121,7 +125,7 @@ func (d *Durable) handleDue(id string) {
 	d.mu.Lock()
 	delete(d.due, id)
 	e, cl := d.find(id), d.clients[id]
-	if e == nil || cl != nil && (cl.conn != nil || cl.isPublishing()) {
+	if e == nil || cl != nil && cl.isActive() {
 		d.mu.Unlock()
 		return
 	}

@@ -117,6 +117,9 @@ func (cl *client) kept() int { return max(cl.written, cl.parked) }
 // isPublishing reports whether the client's will is being published.
 func (cl *client) isPublishing() bool { return cl.publishing == cl.entry.version }
 
+// isActive reports whether the client is connected to this gateway or its will is being published.
+func (cl *client) isActive() bool { return cl.conn != nil || cl.isPublishing() }
+
 // isAdoptedBy reports whether e was written because the other gateways declared this one dead, as opposed to
 // the client having made a newer connection to another gateway.
 func (cl *client) isAdoptedBy(e *entry) bool { return !e.Connected && e.Adopted == cl.entry.opened }
@@ -197,7 +200,8 @@ func (d *Durable) tick() {
 		}
 	}
 	for _, cl := range d.clients {
-		if cl.conn == nil && !cl.isPublishing() && cl.written == cl.changes && now >= cl.entry.EndedAt+ms(keepAnswer) {
+		flushed := cl.written == cl.changes
+		if !cl.isActive() && flushed && now >= cl.entry.EndedAt+ms(keepAnswer) {
 			d.release(cl)
 		}
 	}

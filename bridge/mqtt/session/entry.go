@@ -57,8 +57,10 @@ func (e *entry) isClaim() bool { return e.Connected && e.step == stepClaim }
 // isEmpty reports whether the entry can be removed: it has no session and no will, and is not needed to fence
 // off late entries.
 func (e *entry) isEmpty() bool {
-	return !e.Connected && e.State == nil && e.Will == nil && e.Expiry == 0
+	return !e.Connected && !e.hasSessionOrWill() && e.Expiry == 0
 }
+
+func (e *entry) hasSessionOrWill() bool { return e.State != nil || e.Will != nil }
 
 // Format tags, stored as the first byte of each table value.
 const (

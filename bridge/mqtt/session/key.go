@@ -83,7 +83,10 @@ func (d *Durable) Keys(ctx context.Context, id string) (uses []KeyUse, err error
 
 // isInUse reports whether an entry holds anything that its owner could lose. e may be nil. d.mu must be held.
 func (d *Durable) isInUse(e *entry) bool {
-	return e != nil && (e.Connected || e.Will != nil || d.sessionOf(e) != nil)
+	if e == nil {
+		return false
+	}
+	return e.Connected || e.Will != nil || d.sessionOf(e) != nil
 }
 
 // isConnected reports whether an entry's client is connected to a live gateway. d.mu must be held.

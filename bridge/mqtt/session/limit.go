@@ -63,7 +63,7 @@ func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
 func (d *Durable) claim(id string, value []byte, used *int) (quota.Claim, bool) {
 	stored, _ := decodeEntry(value)
 	e := d.orOwn(id, stored)
-	if stored == nil || e == nil || e.State == nil && e.Will == nil {
+	if stored == nil || e == nil || !e.hasSessionOrWill() {
 		return quota.Claim{}, false
 	}
 	size, rank := table.SizeOf(id, value), int64(e.opened)

@@ -52,7 +52,8 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 			return nil, err
 		}
 	}
-	if c.OnlyResumes && (old == nil || old.ended || c.CleanStart) {
+	resumes := old != nil && !old.ended && !c.CleanStart
+	if c.OnlyResumes && !resumes {
 		c.Expiry = 0
 	}
 	m.all[c.Key] = &memorySession{client: *c}
@@ -65,7 +66,8 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 	}
 	// A will that is waiting out its delay is discarded, unless c has taken over the last connection and is
 	// ending its session; see End.
-	if old.will != nil && old.will.Stop() && old.taken && c.CleanStart {
+	willWasPending := old.will != nil && old.will.Stop()
+	if willWasPending && old.taken && c.CleanStart {
 		m.publish(&old.client)
 	}
 	if c.CleanStart || old.ended {

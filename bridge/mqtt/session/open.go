@@ -138,7 +138,7 @@ func subscriptionsOf(e *entry) []packet.Subscription {
 
 // isElsewhere reports whether a client is connected to another live gateway. d.mu must be held.
 func (d *Durable) isElsewhere(e *entry) bool {
-	return e != nil && e.Connected && e.Process != d.process && !d.isDead(e.Process)
+	return e != nil && e.Process != d.process && d.isConnected(e)
 }
 
 // publishesWill reports whether a client's previous will must be published even though the client is
@@ -153,7 +153,11 @@ func (d *Durable) publishesWill(c *Client, old *entry, state []byte) bool {
 		return false
 	}
 	isTaken := d.isElsewhere(old) || cl != nil && cl.isTaken
-	return isTaken && (c.CleanStart || state == nil) || !old.Connected && d.clock.now() >= old.EndedAt+old.WillDelay
+	endsSession := c.CleanStart || state == nil
+	if isTaken && endsSession {
+		return true
+	}
+	return !old.Connected && d.clock.now() >= old.EndedAt+old.WillDelay
 }
 
 // sessionOf returns an entry's session, or nil if it has none or the session has expired. d.mu must be held.
@@ -286,7 +290,8 @@ func (d *Durable) checkNotMoved(ctx context.Context, cl *client, saved version) 
 	for {
 		d.mu.Lock()
 		e, ok := d.stored(cl.id)
-		isElsewhere := cl.successor != nil || ok && e.Connected && e.Process != d.process && cl.entry.isReplacedBy(e)
+		remoteEntry := ok && e.Connected && e.Process != d.process
+		isElsewhere := cl.successor != nil || remoteEntry && cl.entry.isReplacedBy(e)
 		isCurrent := ok && !e.isOlder(saved) || cl.parked > cl.written
 		d.mu.Unlock()
 		if isElsewhere {

@@ -41,7 +41,9 @@ func (d *Durable) wouldHideRecords(idle map[*Client]bool) bool {
 		if cl.entry.State == nil || cl.conn != nil && idle[cl.conn] {
 			continue
 		}
-		if e, ok := d.stored(id); ok && e.Process == d.process && e.Connected && e.Idle && !bytes.Equal(e.State, noState) {
+		e, ok := d.stored(id)
+		connectedHere := ok && e.Process == d.process && e.Connected
+		if connectedHere && e.Idle && !bytes.Equal(e.State, noState) {
 			return true
 		}
 	}

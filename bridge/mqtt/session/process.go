@@ -108,13 +108,14 @@ func (d *Durable) loadProcess(key string) {
 	}
 	d.processes[id] = p
 	isBehind := p.Clock+ms(clockLag) < d.clock.now()
+	justStarted := old == nil && isBehind
 	d.clock.observe(p.Clock)
 	switch {
 	case id == d.process:
 	case p.Gateway == d.c.Gateway && p.Started >= d.started: // a late entry from an earlier process of this gateway
 		d.started = p.Started + 1
 		d.announce()
-	case old == nil && isBehind && d.c.IsAlive(p.Gateway) && d.c.Table.Leads(): // that gateway has just started and needs the site time
+	case justStarted && d.c.IsAlive(p.Gateway) && d.c.Table.Leads(): // that gateway needs the site time
 		d.announce()
 	}
 }

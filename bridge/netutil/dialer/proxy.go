@@ -34,11 +34,16 @@ type Proxy struct {
 // contains credentials.
 func NewProxy(text, user string, password func() string) (*Proxy, error) {
 	u, err := url.Parse(text)
-	if err != nil || u.User != nil || u.Hostname() == "" || defaultPorts[u.Scheme] == "" {
+	if err != nil || !validProxyURL(u) {
 		return nil, errors.New(`the proxy must look like "http://host:3128" or "socks5://host:1080", without user and password`)
 	}
 	address := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPorts[u.Scheme]))
 	return &Proxy{scheme: u.Scheme, address: address, user: user, password: password}, nil
+}
+
+// validProxyURL reports whether u has a host, a supported scheme and no credentials.
+func validProxyURL(u *url.URL) bool {
+	return u.User == nil && u.Hostname() != "" && defaultPorts[u.Scheme] != ""
 }
 
 // connect returns a connection to address through the proxy. Its errors don't wrap their causes, because

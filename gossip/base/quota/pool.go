@@ -122,7 +122,7 @@ func (p *Pool) grantWaiting() {
 	for len(p.waiting) > 0 {
 		var next *poolAccount
 		for a := range p.waiting {
-			if next == nil || a.size < next.size || a.size == next.size && a.lastGrant < next.lastGrant {
+			if next == nil || a.before(next) {
 				next = a
 			}
 		}
@@ -134,6 +134,14 @@ func (p *Pool) grantWaiting() {
 		p.grant(next, u)
 		close(u.granted)
 	}
+}
+
+// before reports whether a is served before b: it holds less, or holds the same and was served longer ago.
+func (a *poolAccount) before(b *poolAccount) bool {
+	if a.size != b.size {
+		return a.size < b.size
+	}
+	return a.lastGrant < b.lastGrant
 }
 
 func (p *Pool) dequeue(a *poolAccount, i int) {

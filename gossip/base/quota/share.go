@@ -164,7 +164,8 @@ func choose(claims []Claim, g group, need, spare int64) (victims []Claim, ok boo
 	slices.SortStableFunc(claims, func(a, b Claim) int { return cmp.Or(order(&a)-order(&b), cmp.Compare(b.Rank, a.Rank)) })
 	var freed int64
 	for i, c := range claims {
-		if freed >= need+spare || freed >= need && !g.has(&c) || c.End == nil {
+		enough := freed >= need+spare || freed >= need && !g.has(&c)
+		if enough || c.End == nil {
 			return claims[:i], freed >= need
 		}
 		freed += c.Size
@@ -196,7 +197,13 @@ type group struct {
 }
 
 func (g *group) has(c *Claim) bool {
-	return c.Holder == g.holder && strings.HasPrefix(c.Name, g.prefix) && (!g.isWhole || len(c.Name) == len(g.prefix))
+	if c.Holder != g.holder {
+		return false
+	}
+	if g.isWhole {
+		return c.Name == g.prefix
+	}
+	return strings.HasPrefix(c.Name, g.prefix)
 }
 
 // largestGroup returns the group with the longest prefix that covers more than half of one principal's usage.

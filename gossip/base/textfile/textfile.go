@@ -35,11 +35,14 @@ func Read(path string, bytesMax int64) ([]byte, error) {
 // Plain converts text to UTF-8 without a byte order mark. It accepts UTF-16, which Notepad and PowerShell
 // write on Windows.
 func Plain(b []byte) []byte {
+	// Without a byte order mark, UTF-16 is recognized by the zero byte in its first character.
+	looksLittleEndian := len(b) > 1 && b[0] != 0 && b[1] == 0
+	looksBigEndian := len(b) > 1 && b[0] == 0 && b[1] != 0
 	var order binary.ByteOrder
 	switch {
-	case bytes.HasPrefix(b, []byte{0xff, 0xfe}) || len(b) > 1 && b[0] != 0 && b[1] == 0:
+	case bytes.HasPrefix(b, []byte{0xff, 0xfe}) || looksLittleEndian:
 		order = binary.LittleEndian
-	case bytes.HasPrefix(b, []byte{0xfe, 0xff}) || len(b) > 1 && b[0] == 0 && b[1] != 0:
+	case bytes.HasPrefix(b, []byte{0xfe, 0xff}) || looksBigEndian:
 		order = binary.BigEndian
 	}
 	if order != nil {

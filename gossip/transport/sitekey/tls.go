@@ -30,8 +30,9 @@ var (
 
 // CheckName returns an error if name is not a valid gateway name.
 func CheckName(name string) error {
-	bad := name == "" || len(name) > NameBytesMax || name == serverName || strings.Contains(name, "..") ||
-		strings.Trim(name, ".-") != name
+	badLength := name == "" || len(name) > NameBytesMax
+	badPunctuation := strings.Contains(name, "..") || strings.Trim(name, ".-") != name
+	bad := badLength || badPunctuation || name == serverName
 	for _, r := range name {
 		bad = bad || !strings.ContainsRune("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-", r)
 	}

@@ -216,7 +216,8 @@ func (p *peers) at(to metadata.NodeID) *replica.Manager {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	g := p.s.Gateways[to-1]
-	if !g.IsOn() || g != p.from && (g.isCut || p.from.isCut) {
+	partitioned := g != p.from && (g.isCut || p.from.isCut)
+	if !g.IsOn() || partitioned {
 		return nil
 	}
 	return g.Replicas

@@ -146,7 +146,12 @@ func (p *PowerCut) Crash(seed uint64, tear Tear) *PowerCut {
 // Same reports whether the devices of p and o have the same content, in which case a test needs to check only
 // one of them. It is fast if both are crashes of the same file system.
 func (p *PowerCut) Same(o *PowerCut) bool {
-	samePage := func(a, b *page) bool { return a == b || a != nil && b != nil && *a == *b }
+	samePage := func(a, b *page) bool {
+		if a == nil || b == nil {
+			return a == b
+		}
+		return a == b || *a == *b
+	}
 	return maps.EqualFunc(p.durable, o.durable, func(a, b *inode) bool {
 		return a.folder == b.folder && a.device.size == b.device.size && slices.EqualFunc(a.device.pages, b.device.pages, samePage)
 	})

@@ -21,7 +21,8 @@ type nameChange struct {
 }
 
 func (c nameChange) touches(dir string) bool {
-	return c.from != "" && filepath.Dir(c.from) == dir || c.to != "" && filepath.Dir(c.to) == dir
+	inDir := func(name string) bool { return name != "" && filepath.Dir(name) == dir }
+	return inDir(c.from) || inDir(c.to)
 }
 
 func (c nameChange) apply(names map[string]*inode) {
