@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 )
@@ -66,7 +67,7 @@ func TestAccessOnSite(t *testing.T) {
 			t.Fatalf("a message while two users have the id: %v", token.Error())
 		}
 	}
-	if all := b.Status().MQTT.Problems; len(all) != 1 || all[0].Kind != mqtt.ClientIDShared || all[0].User != "eve" {
+	if all := b.Status().MQTT.Problems; len(all) != 1 || all[0].Kind != problem.ClientIDShared || all[0].User != "eve" {
 		t.Errorf("got the problems %+v, want one for eve's use of the id", all)
 	}
 
@@ -84,7 +85,7 @@ func TestAccessOnSite(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "its user was removed")
-	if !a.users.Account("eve").IsRemoved || !slices.ContainsFunc(a.Status().MQTT.Problems, func(p mqtt.Problem) bool { return p.Kind == mqtt.AccessEnded }) {
+	if !a.users.Account("eve").IsRemoved || !slices.ContainsFunc(a.Status().MQTT.Problems, func(p problem.Problem) bool { return p.Kind == problem.AccessEnded }) {
 		t.Errorf("got %+v and the problems %+v, want a removed user", a.users.Account("eve"), a.Status().MQTT.Problems)
 	}
 }

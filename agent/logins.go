@@ -7,6 +7,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/acl"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
@@ -33,7 +34,7 @@ func (a *Agent) openUsers() (err error) {
 }
 
 // verifierIfUsers implements mqtt.Config.LateAuth.
-func (a *Agent) verifierIfUsers() mqtt.Authenticator {
+func (a *Agent) verifierIfUsers() auth.Authenticator {
 	<-a.caughtUp // the site may have got its first user while this gateway was off
 	if a.userStore.IsEmpty() {
 		return nil

@@ -10,10 +10,12 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/host/process"
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
@@ -25,7 +27,7 @@ import (
 func (a *Agent) newMQTT() (server *mqtt.Server) {
 	m := &a.config.MQTT
 	c := mqtt.Config{
-		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]mqtt.Access{}, Router: a.router, Limits: m.Limits,
+		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]auth.Access{}, Router: a.router, Limits: m.Limits,
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
 		Commands: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
@@ -158,7 +160,7 @@ func (a *Agent) mqttAddresses() string {
 type mqttServer struct{ atomic.Pointer[mqtt.Server] }
 
 // Report is mqtt.Server.Report.
-func (m *mqttServer) Report(p mqtt.Problem) {
+func (m *mqttServer) Report(p problem.Problem) {
 	if server := m.Load(); server != nil {
 		server.Report(p)
 	}
@@ -171,4 +173,4 @@ func (m *mqttServer) Recovered(client, user, address string) {
 	}
 }
 
-func (m *mqttServer) reportShortage(s quota.Shortage) { m.Report(mqtt.ShareProblem(s)) }
+func (m *mqttServer) reportShortage(s quota.Shortage) { m.Report(problem.ShareProblem(s)) }

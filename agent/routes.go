@@ -6,13 +6,14 @@ import (
 	"sync"
 
 	"cistern/bridge/mqtt"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
 // routing has the last Router, and the routes that it was made from.
 type routing struct {
 	mu         sync.Mutex
-	routes     []mqtt.Route
+	routes     []record.Route
 	partitions []int32 // of the streams that the routes lead to
 	router     *mqtt.Router
 }
@@ -43,8 +44,8 @@ func (a *Agent) router() *mqtt.Router {
 	return router
 }
 
-func (a *Agent) routes() []mqtt.Route {
-	var routes []mqtt.Route
+func (a *Agent) routes() []record.Route {
+	var routes []record.Route
 	hasKafka := a.config.Kafka.Address != "" || a.hasPeers() && hasKafkaListener(a.site.Image())
 	for _, r := range a.config.MQTT.Routes {
 		r.HasKafkaProducers = hasKafka
@@ -58,15 +59,15 @@ func (a *Agent) routes() []mqtt.Route {
 	// Subscribers also get commands, and messages from streams that only other gateways have a route to. Messages that arrive
 	// here match an earlier route.
 	if a.config.Downlink.Topic != "" {
-		routes = append(routes, mqtt.Route{Filter: "#", Stream: metadata.OrdersStream, Acks: metadata.AcksAll})
+		routes = append(routes, record.Route{Filter: "#", Stream: metadata.OrdersStream, Acks: metadata.AcksAll})
 	}
 	if !a.hasPeers() {
 		return routes
 	}
 	for _, c := range a.site.Streams() {
-		isRouted := slices.ContainsFunc(routes, func(r mqtt.Route) bool { return r.Stream == c.Name })
+		isRouted := slices.ContainsFunc(routes, func(r record.Route) bool { return r.Stream == c.Name })
 		if !isRouted && !metadata.IsReserved(c.Name) && c.Name != metadata.ReceiptsStream {
-			routes = append(routes, mqtt.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
+			routes = append(routes, record.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
 		}
 	}
 	return routes
@@ -83,7 +84,7 @@ func hasKafkaListener(image *metadata.Image) bool {
 }
 
 // noteKafkaListener makes the devices reconnect when the site gets its first Kafka listener. Their subscriptions then read all
-// partitions: see mqtt.Route.HasKafkaProducers.
+// partitions: see record.Route.HasKafkaProducers.
 func (a *Agent) noteKafkaListener(before, image *metadata.Image) {
 	isFirst := hasKafkaListener(image) && !hasKafkaListener(before)
 	if isFirst && a.config.Kafka.Address == "" {

@@ -14,8 +14,8 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/auth/users"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/await"
 )
 
@@ -132,7 +132,7 @@ func testGreed(t *testing.T, greed greed, user string) {
 	eachDevice(t, 0, fairDevices/2, address, announce)
 
 	g := &greedy{t: t, address: address, user: user}
-	isShort := func(p mqtt.Problem) bool { return strings.Contains(p.Reason, greed.thing) }
+	isShort := func(p problem.Problem) bool { return strings.Contains(p.Reason, greed.thing) }
 	deadline := time.Now().Add(await.Limit)
 	for more := 3; more > 0; g.n++ { // the last attempts take the room that the shortage has freed
 		greed.take(g)
@@ -149,7 +149,7 @@ func testGreed(t *testing.T, greed greed, user string) {
 		t.Error("a new member of a shared subscription:", err)
 	}
 	for _, p := range a.Status().MQTT.Problems {
-		if p.Kind == mqtt.ShareUsedUp && p.User != user {
+		if p.Kind == problem.ShareUsedUp && p.User != user {
 			t.Errorf("another holder has given way: %+v", p)
 		}
 	}

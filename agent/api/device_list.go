@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 )
 
 // DevicesMax limits the length of a DeviceList. A filter finds the other devices.
@@ -38,7 +39,7 @@ func (d *Device) isAway() bool { return !d.Connected && d.Refused == "" }
 
 // ListDevices returns the devices whose client id, user, address or reason of refusal contains the filter. Upper and
 // lower case are the same.
-func ListDevices(all iter.Seq[mqtt.Device], problems []mqtt.Problem, filter string) *DeviceList {
+func ListDevices(all iter.Seq[mqtt.Device], problems []problem.Problem, filter string) *DeviceList {
 	list, refused := &DeviceList{Devices: []Device{}}, refusedDevices(problems)
 	filter = strings.ToLower(filter)
 	for d := range all {
@@ -58,15 +59,15 @@ func ListDevices(all iter.Seq[mqtt.Device], problems []mqtt.Problem, filter stri
 }
 
 // refusedDevices returns the devices with problems, by client id.
-func refusedDevices(problems []mqtt.Problem) map[string]*Device {
+func refusedDevices(problems []problem.Problem) map[string]*Device {
 	all := map[string]*Device{}
 	for _, p := range problems {
 		switch p.Kind {
-		case mqtt.DevicesRefused, mqtt.AccessEnded, mqtt.DevicesLimited, mqtt.ShareUsedUp, mqtt.ClientIDShared, mqtt.MessagesRefused, mqtt.SubscriptionsRefused, mqtt.BridgeLoop:
+		case problem.DevicesRefused, problem.AccessEnded, problem.DevicesLimited, problem.ShareUsedUp, problem.ClientIDShared, problem.MessagesRefused, problem.SubscriptionsRefused, problem.BridgeLoop:
 		default:
 			continue
 		}
-		if p.Kind == mqtt.ClientIDShared && p.User+p.Address != "" {
+		if p.Kind == problem.ClientIDShared && p.User+p.Address != "" {
 			continue // a second user has the id, and neither is rejected
 		}
 		key := p.Client

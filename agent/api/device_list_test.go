@@ -8,17 +8,18 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 )
 
 // Each gateway lists the devices that are away. The list of the site has them once, and not if they are refused somewhere.
 func TestMergeDevices(t *testing.T) {
-	list := func(problems []mqtt.Problem, all ...mqtt.Device) *DeviceList {
+	list := func(problems []problem.Problem, all ...mqtt.Device) *DeviceList {
 		return ListDevices(slices.Values(all), problems, "")
 	}
 	away, refused := mqtt.Device{Client: "away"}, mqtt.Device{Client: "refused"}
 	l := mergeDevices([]Reply[*DeviceList]{
 		{Gateway: "a", Answer: list(nil, away, refused, mqtt.Device{Client: "here", Connected: true})},
-		{Gateway: "b", Answer: list([]mqtt.Problem{{Kind: mqtt.DevicesRefused, Client: "refused", Reason: "wrong password", Count: 1}}, away, refused)},
+		{Gateway: "b", Answer: list([]problem.Problem{{Kind: problem.DevicesRefused, Client: "refused", Reason: "wrong password", Count: 1}}, away, refused)},
 		{Gateway: "c", Err: ErrUnreachable},
 	})
 	got := fmt.Sprint(l.Total, l.Unasked)
@@ -41,14 +42,14 @@ func TestListDevices(t *testing.T) {
 			}
 		}
 	}
-	problems := []mqtt.Problem{
-		{Kind: mqtt.MessagesRefused, Client: "press-2", Address: "10.0.0.2", Reason: "no right", Count: 3},
-		{Kind: mqtt.SubscriptionsRefused, Client: "press-2", Address: "10.0.0.2", Reason: "no topics", Count: 1},
-		{Kind: mqtt.DevicesRefused, Client: "valve", Address: "10.0.0.3", Reason: "wrong password", Count: 9},
-		{Kind: mqtt.DevicesRefused, Client: "meter", Address: "10.0.0.9", Reason: "wrong password", Count: 2}, // not the connected one
-		{Kind: mqtt.DevicesRefused, Address: "10.0.0.7", Reason: "it speaks HTTP", Count: 1},
-		{Kind: mqtt.DevicesLimited, Reason: "connections_max is reached", Count: 1},
-		{Kind: mqtt.CertificateExpires, Address: ":8883", Reason: "soon"},
+	problems := []problem.Problem{
+		{Kind: problem.MessagesRefused, Client: "press-2", Address: "10.0.0.2", Reason: "no right", Count: 3},
+		{Kind: problem.SubscriptionsRefused, Client: "press-2", Address: "10.0.0.2", Reason: "no topics", Count: 1},
+		{Kind: problem.DevicesRefused, Client: "valve", Address: "10.0.0.3", Reason: "wrong password", Count: 9},
+		{Kind: problem.DevicesRefused, Client: "meter", Address: "10.0.0.9", Reason: "wrong password", Count: 2}, // not the connected one
+		{Kind: problem.DevicesRefused, Address: "10.0.0.7", Reason: "it speaks HTTP", Count: 1},
+		{Kind: problem.DevicesLimited, Reason: "connections_max is reached", Count: 1},
+		{Kind: problem.CertificateExpires, Address: ":8883", Reason: "soon"},
 	}
 	for filter, want := range map[string]string{
 		"":         " 10.0.0.7 1, meter 10.0.0.9 2, press-2 10.0.0.2 4, valve  9, meter 10.0.0.4 0, press-1 10.0.0.1 0",

@@ -7,8 +7,8 @@ import (
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/invariant"
 	"cistern/gossip/metadata"
@@ -176,9 +176,9 @@ type MQTT struct {
 
 	ReceivedPerSecond float64 `json:"received_per_second"` // from devices and external brokers, in the last 30 seconds
 
-	RefusedKept     int64          `json:"refused_kept"` // messages in this gateway's stream cistern.refused
-	ConnectsRefused int64          `json:"connects_refused"`
-	Problems        []mqtt.Problem `json:"troubles,omitempty"` // devices and messages that are refused now, with the reason
+	RefusedKept     int64             `json:"refused_kept"` // messages in this gateway's stream cistern.refused
+	ConnectsRefused int64             `json:"connects_refused"`
+	Problems        []problem.Problem `json:"troubles,omitempty"` // devices and messages that are refused now, with the reason
 }
 
 // Addresses returns the addresses of the listeners.

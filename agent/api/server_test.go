@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/await"
 )
 
@@ -266,7 +267,7 @@ func TestAccess(t *testing.T) {
 // The address on the network has no login, so it names no device.
 func TestOpenAddressNamesNoDevice(t *testing.T) {
 	g, h := example(), &Health{}
-	g.doc.MQTT.Problems = []mqtt.Problem{{Kind: mqtt.MessagesRefused, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
+	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRefused, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
 	WarnOfDevices(h, &g.doc.MQTT)
 	h.Set(RetainedNotKept, "the message of secret/x")
 	g.doc.Health = h.Active()
@@ -276,7 +277,7 @@ func TestOpenAddressNamesNoDevice(t *testing.T) {
 		for _, clients := range []audience{anyNetwork, dataOwner} {
 			w := httptest.NewRecorder()
 			s.handler(clients).ServeHTTP(w, httptest.NewRequest("GET", "http://10.0.0.1"+path, nil))
-			if body := w.Body.String(); !strings.Contains(body, mqtt.MessagesRefused) || strings.Contains(body, "secret") != (clients == dataOwner) {
+			if body := w.Body.String(); !strings.Contains(body, problem.MessagesRefused) || strings.Contains(body, "secret") != (clients == dataOwner) {
 				t.Errorf("%s for audience %d: got %s", path, clients, body)
 			}
 		}

@@ -6,14 +6,14 @@ import (
 	"strings"
 	"time"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/human"
 )
 
 // problemsShown is the number of problems that the detail of a warning names.
 const problemsShown = 3
 
-// deviceCodes are the kinds of mqtt.Problem that name devices.
+// deviceCodes are the kinds of problem.Problem that name devices.
 var deviceCodes = []Code{DevicesRefused, AccessEnded, DevicesLimited, ShareUsedUp, ClientIDShared, MessagesRefused, SubscriptionsRefused, BridgeLoop, KafkaRequestRefused}
 
 // withoutDevices returns d without client ids, users and topics. A client id is enough to disturb its device.
@@ -54,7 +54,7 @@ func WarnOfDevices(h *Health, m *MQTT) {
 }
 
 // problemText describes a problem in one sentence.
-func problemText(t *mqtt.Problem) string {
+func problemText(t *problem.Problem) string {
 	text := t.Reason
 	if device := deviceText(t); device != "" {
 		text = device + ": " + text
@@ -62,7 +62,7 @@ func problemText(t *mqtt.Problem) string {
 	switch {
 	case t.Count == 0:
 		return text
-	case t.Kind == mqtt.DevicesLimited:
+	case t.Kind == problem.DevicesLimited:
 		text += fmt.Sprintf(", %s turned away", human.Count(t.Count))
 	default:
 		text += ", " + human.Plural(t.Count, "time")
@@ -75,7 +75,7 @@ func problemText(t *mqtt.Problem) string {
 
 // deviceText names the device that has the problem, such as press-7 (user "press7", 10.0.0.17), topic
 // a/b.
-func deviceText(t *mqtt.Problem) string {
+func deviceText(t *problem.Problem) string {
 	user := ""
 	if t.User != "" {
 		user = fmt.Sprintf("user %q", t.User)

@@ -6,31 +6,31 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 )
 
 func TestDeviceWarnings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := time.Now()
-		for want, problem := range map[string]mqtt.Problem{
+		for want, p := range map[string]problem.Problem{
 			`press-7 (user "press7", 10.0.0.17): unknown user or wrong password, 12 times`: {
-				Kind: mqtt.DevicesRefused, Client: "press-7", User: "press7", Address: "10.0.0.17", Reason: "unknown user or wrong password", Count: 12, Last: now},
+				Kind: problem.DevicesRefused, Client: "press-7", User: "press7", Address: "10.0.0.17", Reason: "unknown user or wrong password", Count: 12, Last: now},
 			`10.0.0.66: no CONNECT, 1 time, last 5m ago`: {
-				Kind: mqtt.DevicesRefused, Address: "10.0.0.66", Reason: "no CONNECT", Count: 1, Last: now.Add(-5 * time.Minute)},
+				Kind: problem.DevicesRefused, Address: "10.0.0.66", Reason: "no CONNECT", Count: 1, Last: now.Add(-5 * time.Minute)},
 			`users:3: expected name:hash`: {
-				Kind: mqtt.DevicesRefused, Reason: "users:3: expected name:hash"},
+				Kind: problem.DevicesRefused, Reason: "users:3: expected name:hash"},
 			`connections_max = 1000 in [mqtt] is reached, 2,014 turned away`: {
-				Kind: mqtt.DevicesLimited, Reason: "connections_max = 1000 in [mqtt] is reached", Count: 2014, Last: now},
+				Kind: problem.DevicesLimited, Reason: "connections_max = 1000 in [mqtt] is reached", Count: 2014, Last: now},
 			`ESP8266Client: devices at 10.0.0.5 and 10.0.0.9, 14 times`: {
-				Kind: mqtt.ClientIDShared, Client: "ESP8266Client", Reason: "devices at 10.0.0.5 and 10.0.0.9", Count: 14, Last: now},
+				Kind: problem.ClientIDShared, Client: "ESP8266Client", Reason: "devices at 10.0.0.5 and 10.0.0.9", Count: 14, Last: now},
 			`logger (10.0.0.4), topic $SYS/state: never stored, 3 times`: {
-				Kind: mqtt.MessagesRefused, Client: "logger", Address: "10.0.0.4", Topic: "$SYS/state", Reason: "never stored", Count: 3, Last: now},
+				Kind: problem.MessagesRefused, Client: "logger", Address: "10.0.0.4", Topic: "$SYS/state", Reason: "never stored", Count: 3, Last: now},
 			`panel (10.0.0.8), topic press/#: no right, 2 times`: {
-				Kind: mqtt.SubscriptionsRefused, Client: "panel", Address: "10.0.0.8", Topic: "press/#", Reason: "no right", Count: 2, Last: now},
+				Kind: problem.SubscriptionsRefused, Client: "panel", Address: "10.0.0.8", Topic: "press/#", Reason: "no right", Count: 2, Last: now},
 		} {
 			var h Health
-			WarnOfDevices(&h, &MQTT{Problems: []mqtt.Problem{problem}})
-			if all := h.Active(); len(all) != 1 || all[0].Code != Code(problem.Kind) || all[0].Detail != want {
+			WarnOfDevices(&h, &MQTT{Problems: []problem.Problem{p}})
+			if all := h.Active(); len(all) != 1 || all[0].Code != Code(p.Kind) || all[0].Detail != want {
 				t.Errorf("got %+v\nwant %s", all, want)
 			}
 			WarnOfDevices(&h, &MQTT{})
@@ -45,7 +45,7 @@ func TestDeviceWarnings(t *testing.T) {
 func TestDeviceWarningWithManyDevices(t *testing.T) {
 	var m MQTT
 	for _, id := range []string{"press-0", "press-1", "press-2", "press-3", "press-4"} {
-		m.Problems = append(m.Problems, mqtt.Problem{Kind: mqtt.DevicesRefused, Client: id})
+		m.Problems = append(m.Problems, problem.Problem{Kind: problem.DevicesRefused, Client: id})
 	}
 	var h Health
 	WarnOfDevices(&h, &m)

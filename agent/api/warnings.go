@@ -3,7 +3,7 @@ package api
 import (
 	"slices"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 )
 
 // Severity is the urgency of a warning.
@@ -75,7 +75,7 @@ var (
 		"Give one of them another name, and restart it: `sudo hostnamectl set-hostname gateway-2`, then `sudo systemctl restart --no-block cistern`. Or set name in [gateway] of its gateway.toml.")
 	GatewayRemoved = define("GATEWAY_REMOVED", Failing, "a gateway was removed from the site",
 		"Switch it off, or let it join again with its records: stop it, run `cistern site remove` on it, and start it. Until then its devices have to use another gateway.")
-	CertificateUnusable = define(mqtt.CertificateUnusable, Failing, "the certificate for devices can't be used",
+	CertificateUnusable = define(problem.CertificateUnusable, Failing, "the certificate for devices can't be used",
 		"Replace the files that cert_file and key_file name by a valid certificate and its key. The gateway uses them at once.")
 	AssertionFailed = define("ASSERTION_FAILED", Warn, "Cistern found a fault in itself",
 		"Records may be lost, or arrive twice; the warning ends with a restart. Send a bug report with a file from each gateway of the site: `cistern bundle`.")
@@ -189,33 +189,33 @@ var (
 		"Give schedule in [uplink] longer hours, or check that the uplink works during them.")
 	DrainPaused = define("DRAIN_PAUSED", Warn, "the drain is paused",
 		"Records are waiting on flash. To send them: `cistern drain resume`.")
-	DevicesRefused = define(mqtt.DevicesRefused, Warn, "devices are refused",
+	DevicesRefused = define(problem.DevicesRefused, Warn, "devices are refused",
 		"Correct the device's login or TLS settings; the warning ends when it connects, or after ten minutes. If its password is lost, a new one locks out all that use the old one: `cistern user add USER`.")
-	AccessEnded = define(mqtt.AccessEnded, Warn, "devices lost their login",
+	AccessEnded = define(problem.AccessEnded, Warn, "devices lost their login",
 		"Unless you have locked them out, give them the new password or certificate. The warning ends after ten minutes.")
 	UsersIgnored = define("USERS_IGNORED", Warn, "users can't log in: no operator has signed them",
 		"Check that these users are yours: somebody may have added them with a stolen card. If they are, `cistern user sign NAME` signs them; otherwise change the site's key.")
 	UsersUnsigned = define("USERS_UNSIGNED", Warn, "users are not signed by an operator yet",
 		"They are older than the site's operators, and can't log in at a new gateway. Sign them once: `cistern user sign`.")
-	DevicesLimited = define(mqtt.DevicesLimited, Warn, "devices can't connect: a limit is reached",
+	DevicesLimited = define(problem.DevicesLimited, Warn, "devices can't connect: a limit is reached",
 		"Correct the reason that is named. If an address is named, check what runs there.")
-	ShareUsedUp = define(mqtt.ShareUsedUp, Warn, "a device takes more than its share",
+	ShareUsedUp = define(problem.ShareUsedUp, Warn, "a device takes more than its share",
 		"Check the devices that are named; other users and addresses are not affected. docs/limits.md has each limit and its cure.")
-	ClientIDShared = define(mqtt.ClientIDShared, Warn, "two devices have the same client id",
+	ClientIDShared = define(problem.ClientIDShared, Warn, "two devices have the same client id",
 		"Give each device a client id of its own, or they disconnect each other or miss commands. If a device has changed its user, run `cistern devices forget ID`.")
 	SessionsNotKept = define("SESSIONS_NOT_KEPT", Warn, "sessions of devices are not kept",
 		"These devices may miss messages while they are away: bring missing gateways back. If there are too many sessions, let clients that use a new id at each start connect with clean start.")
 	RetainedNotKept = define("RETAINED_NOT_KEPT", Warn, "there is no room for retained messages",
 		"Delete retained messages that nobody needs (`mosquitto_pub -r -n -t TOPIC`), and let the device publish again. The warning ends a day after the last message without room.")
-	MessagesRefused = define(mqtt.MessagesRefused, Warn, "messages of devices are refused",
+	MessagesRefused = define(problem.MessagesRefused, Warn, "messages of devices are refused",
 		"Correct the reason that is named; other messages are stored. To see the latest refused messages: `cistern tail --stream cistern.refused --from beginning`.")
-	SubscriptionsRefused = define(mqtt.SubscriptionsRefused, Warn, "subscriptions of devices are refused",
+	SubscriptionsRefused = define(problem.SubscriptionsRefused, Warn, "subscriptions of devices are refused",
 		"Allow the device to read these topics in the file of access rules, which is read again within seconds. Or correct its subscription.")
-	KafkaRequestRefused = define(mqtt.KafkaRequestRefused, Warn, "a Kafka client sends an unsupported request",
+	KafkaRequestRefused = define(problem.KafkaRequestRefused, Warn, "a Kafka client sends an unsupported request",
 		"Set the client to Kafka 2.8: in Telegraf kafka_version = \"2.8.0\". If the request is not supported in any version, switch off the feature that sends it.")
-	FileWrong = define(mqtt.FileWrong, Warn, "a file of rules, certificates or passwords has errors",
+	FileWrong = define(problem.FileWrong, Warn, "a file of rules, certificates or passwords has errors",
 		"Correct the file, which is read again within seconds. Until then the last valid ACL, certificate or password stays in use.")
-	CertificateExpires = define(mqtt.CertificateExpires, Warn, "a listener's certificate expires soon",
+	CertificateExpires = define(problem.CertificateExpires, Warn, "a listener's certificate expires soon",
 		"Replace the files by the new certificate and its key. New connections use it at once, and open ones stay.")
 	CommandsNotRead = define("COMMANDS_NOT_READ", Warn, "commands are not read from Kafka",
 		"Correct the reason that is named. Until then the commands wait in Kafka, and may expire.")
@@ -237,7 +237,7 @@ var (
 		"Check [[mqtt.source]] or the bridge, and the broker. It keeps messages for this gateway up to its own limits.")
 	SourceLoop = define("SOURCE_LOOP", Warn, "records may come back from an external MQTT broker",
 		"Set prefix in [uplink.mqtt] to topics that no [[mqtt.source]] reads, or name only the topics of commands in topics.")
-	BridgeLoop = define(mqtt.BridgeLoop, Warn, "a bridge is refused: its messages would circle",
+	BridgeLoop = define(problem.BridgeLoop, Warn, "a bridge is refused: its messages would circle",
 		"Remove the [[mqtt.source]] or the bridge, or give them topics that do not overlap. The warning ends ten minutes after the last attempt.")
 	AnonymousListener = define("ANONYMOUS_LISTENER", Warn, "anybody on the network may publish",
 		"Remove anonymous = true when each device has a user. To add one: `cistern user add USER`.")

@@ -10,6 +10,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/source"
 	"cistern/bridge/mqtt/topicmap"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
@@ -166,8 +167,8 @@ func (d *document) addBridgeRoutes(c *Config) {
 			"is %q, which leads to the drained stream %q, but the bridge does not send all these topics", r.Filter, r.Stream)
 	}
 	add := func(filter, stream string) {
-		if !slices.ContainsFunc(c.MQTT.Routes, func(r mqtt.Route) bool { return topicmap.Covers(r.Filter, filter) }) {
-			c.MQTT.Routes = append(c.MQTT.Routes, mqtt.Route{Filter: filter, Stream: stream})
+		if !slices.ContainsFunc(c.MQTT.Routes, func(r record.Route) bool { return topicmap.Covers(r.Filter, filter) }) {
+			c.MQTT.Routes = append(c.MQTT.Routes, record.Route{Filter: filter, Stream: stream})
 		}
 	}
 	for _, r := range outbound {

@@ -9,6 +9,7 @@ import (
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
+	"cistern/bridge/record"
 	"cistern/firmware/board"
 	"cistern/firmware/card"
 	"cistern/gossip/metadata"
@@ -69,9 +70,9 @@ type MQTT struct {
 	ACLFile        string          `toml:"acl_file"`      // "" if every client may use every topic
 	UserAsClientID bool            `toml:"user_as_client_id"`
 	QueueQoS0      bool            `toml:"queue_qos0"`
-	TopicHeader    bool            `toml:"topic_header"` // false: see mqtt.Route.OmitsTopic
+	TopicHeader    bool            `toml:"topic_header"` // false: see record.Route.OmitsTopic
 	Listeners      []mqtt.Listener `toml:"listener"`
-	Routes         []mqtt.Route    `toml:"route"`
+	Routes         []record.Route  `toml:"route"`
 	Sources        []source.Config `toml:"source"`
 }
 

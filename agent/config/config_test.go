@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
@@ -168,7 +168,7 @@ ca_file = "ca.pem"
 	if names := []string{c.Streams[0].Name, c.Streams[1].Name, c.Streams[2].Name}; !reflect.DeepEqual(names, []string{"alarms", "rest", "mqtt"}) {
 		t.Errorf("streams: got %v, want alarms, rest, mqtt", names)
 	}
-	if r := c.MQTT.Routes[0]; !reflect.DeepEqual(r, mqtt.Route{Filter: "alarm/#", Stream: "alarms", Key: "{2}", Tombstone: true}) {
+	if r := c.MQTT.Routes[0]; !reflect.DeepEqual(r, record.Route{Filter: "alarm/#", Stream: "alarms", Key: "{2}", Tombstone: true}) {
 		t.Errorf("first route: got %+v, want that of alarm/#", r)
 	}
 	if !c.Uplink.Kafka.TLS.Enabled || len(c.Uplink.Kafka.Brokers) != 2 {
@@ -187,15 +187,15 @@ ca_file = "ca.pem"
 // Topics without a route go to the default stream.
 func TestDefaultRoute(t *testing.T) {
 	const alarms = "[[stream]]\nname = 'alarms'\n[[mqtt.route]]\nstream = 'alarms'\nfilter = "
-	rest := mqtt.Route{Filter: "#", Stream: "mqtt"}
+	rest := record.Route{Filter: "#", Stream: "mqtt"}
 	for name, test := range map[string]struct {
 		text    string
-		routes  []mqtt.Route
+		routes  []record.Route
 		streams string
 	}{
-		"none":       {"", []mqtt.Route{rest}, "mqtt"},
-		"some":       {alarms + "'+/alarm'", []mqtt.Route{{Filter: "+/alarm", Stream: "alarms"}, rest}, "alarms mqtt"},
-		"everything": {alarms + "'#'", []mqtt.Route{{Filter: "#", Stream: "alarms"}}, "alarms"},
+		"none":       {"", []record.Route{rest}, "mqtt"},
+		"some":       {alarms + "'+/alarm'", []record.Route{{Filter: "+/alarm", Stream: "alarms"}, rest}, "alarms mqtt"},
+		"everything": {alarms + "'#'", []record.Route{{Filter: "#", Stream: "alarms"}}, "alarms"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, err := Parse("f", []byte(test.text))

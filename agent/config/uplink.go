@@ -10,10 +10,10 @@ import (
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
@@ -105,7 +105,7 @@ func (c *Config) DrainedStreams() (names []string) {
 
 // DrainedStreamOf returns the stream through which messages to an MQTT topic go upstream, or "" if they don't.
 func (c *Config) DrainedStreamOf(topic string) string {
-	i := slices.IndexFunc(c.MQTT.Routes, func(r mqtt.Route) bool { return packet.Match(r.Filter, topic) })
+	i := slices.IndexFunc(c.MQTT.Routes, func(r record.Route) bool { return packet.Match(r.Filter, topic) })
 	if i < 0 || c.Uplink.Centre() == CentreNone {
 		return ""
 	}

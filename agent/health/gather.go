@@ -11,6 +11,7 @@ import (
 	"cistern/agent/fleet"
 	"cistern/agent/host/process"
 	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/invariant"
 	"cistern/segstore/vfs"
 )
@@ -38,7 +39,7 @@ func (r *Reporter) Status() *api.Document {
 		d.Kafka = &api.Kafka{Address: address, Clients: r.cfg.Kafka.Clients()}
 	}
 	for _, err := range r.cfg.Logins.Problems() {
-		d.MQTT.Problems = append(d.MQTT.Problems, mqtt.Problem{Kind: mqtt.FileWrong, Reason: err.Error()})
+		d.MQTT.Problems = append(d.MQTT.Problems, problem.Problem{Kind: problem.FileWrong, Reason: err.Error()})
 	}
 	received := d.MQTT.Received
 	for i := range d.Sources {

@@ -13,7 +13,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/drain"
-	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -267,10 +267,10 @@ func (s siteState) listensOn(port string) bool {
 }
 
 // rejections returns the problems of clients that may connect, but not publish or subscribe.
-func (s siteState) rejections() (all []mqtt.Problem) {
+func (s siteState) rejections() (all []problem.Problem) {
 	for _, d := range s {
 		for _, p := range d.MQTT.Problems {
-			if (p.Kind == mqtt.MessagesRefused || p.Kind == mqtt.SubscriptionsRefused) && len(namesOf(p)) > 0 {
+			if (p.Kind == problem.MessagesRefused || p.Kind == problem.SubscriptionsRefused) && len(namesOf(p)) > 0 {
 				all = append(all, p)
 			}
 		}
@@ -282,7 +282,7 @@ func (s siteState) rejections() (all []mqtt.Problem) {
 func (s siteState) limit() string {
 	for _, d := range s {
 		for _, p := range d.MQTT.Problems {
-			if p.Kind == mqtt.DevicesLimited || p.Kind == mqtt.ShareUsedUp {
+			if p.Kind == problem.DevicesLimited || p.Kind == problem.ShareUsedUp {
 				return p.Reason
 			}
 		}
@@ -291,7 +291,7 @@ func (s siteState) limit() string {
 }
 
 // namesOf returns the names by which a problem is recognized later. A client may have a new id for each connection.
-func namesOf(p mqtt.Problem) (names []string) {
+func namesOf(p problem.Problem) (names []string) {
 	for _, name := range [][2]string{{"client", p.Client}, {"topic", p.Topic}} {
 		if name[1] != "" {
 			names = append(names, fmt.Sprintf("%s %.80q", name[0], name[1]))

@@ -9,8 +9,8 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/drain"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
+	"cistern/bridge/problem"
 )
 
 // gatewayState returns the status of a standalone gateway with an uplink and one partition.
@@ -25,7 +25,7 @@ func busyGateway(second int64) *api.Document {
 	d.Streams = append(d.Streams, api.Stream{Name: "local", SiteOnly: true, Partitions: []api.Partition{{}}})
 	d.Traffic = api.Traffic{Stored: api.Sporadic, Drained: api.Sporadic} // Observe finds that it is steady
 	d.MQTT.Listeners = []api.Listener{{Address: "[::]:1883", Clients: 5}, {Address: "[::]:8883", Clients: 2}}
-	d.MQTT.Problems = []mqtt.Problem{{Kind: mqtt.MessagesRefused, Client: "rogue-1", Topic: "secret"}}
+	d.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRefused, Client: "rogue-1", Topic: "secret"}}
 	d.Sources = []api.Source{{Status: source.Status{URL: "mqtt://a", Connected: true}}, {Status: source.Status{URL: "mqtt://dead"}}}
 	d.Kafka = &api.Kafka{Clients: 1}
 	return d
@@ -44,10 +44,10 @@ func TestHealthCheck(t *testing.T) {
 		d.Uplink.State, p.Cursor, p.State = drain.UplinkDown, 0, drain.StateConnecting
 	}
 	deny := func(d *api.Document, _ *api.Partition) {
-		d.MQTT.Problems[0] = mqtt.Problem{Kind: mqtt.MessagesRefused, Client: "stranger", Topic: "other", Reason: "the access rules do not allow it"}
+		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRefused, Client: "stranger", Topic: "other", Reason: "the access rules do not allow it"}
 	}
 	limit := func(d *api.Document, _ *api.Partition) {
-		d.MQTT.Listeners[0].Clients, d.MQTT.Problems[0] = 1, mqtt.Problem{Kind: mqtt.ShareUsedUp, Reason: "it has the most connections"}
+		d.MQTT.Listeners[0].Clients, d.MQTT.Problems[0] = 1, problem.Problem{Kind: problem.ShareUsedUp, Reason: "it has the most connections"}
 	}
 	for name, test := range map[string]struct {
 		before, after change // both get the state of busyGateway
@@ -84,7 +84,7 @@ func TestHealthCheck(t *testing.T) {
 		"Kafka clients":          {after: func(d *api.Document, _ *api.Partition) { d.Kafka = nil }, want: "no Kafka client"},
 		"source":                 {after: func(d *api.Document, _ *api.Partition) { d.Sources[0].Connected = false }, want: "mqtt://a"},
 		"a limit stops one device": {after: func(d *api.Document, _ *api.Partition) {
-			d.MQTT.Problems[0] = mqtt.Problem{Kind: mqtt.MessagesRefused, Client: "press", Topic: "plant/a", Reason: "too large"}
+			d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRefused, Client: "press", Topic: "plant/a", Reason: "too large"}
 		}, want: `client "press", topic "plant/a" is rejected now`},
 		"ACL stops one device":             {after: deny, changesACL: true, want: `client "stranger", topic "other" is rejected now`},
 		"denied by the same ACL":           {after: deny},

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/leaktest"
 	"cistern/segstore/batch"
@@ -45,7 +46,7 @@ type gateway struct {
 // setup is the configuration that tests can change.
 type setup struct {
 	Config
-	Routes    []Route
+	Routes    []record.Route
 	Site      string
 	ClockMark func(dst []byte, now time.Time) []byte
 }

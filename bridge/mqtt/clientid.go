@@ -8,8 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 )
@@ -174,13 +176,13 @@ func (s *Server) isGone(o session.Owner) bool {
 // A rival has at least as good a claim to the id, still exists, and may receive the topic. So a user without permission for the
 // topic has no effect on its commands.
 func (s *Server) rivalFor(o session.Owner, client, topic string) (user string, ok bool) {
-	rival, ok := s.findRival(o, client, func(r Rights) bool { return r.MayReceive(topic) })
+	rival, ok := s.findRival(o, client, func(r auth.Rights) bool { return r.MayReceive(topic) })
 	return rival.User, ok
 }
 
 // findRival returns another user that has at least as good a claim to a client id as o, and whose permissions are sufficient. The
 // best claim is that of the user whose name is the id, the next is that of the id's owner in the registry, and the last is a session.
-func (s *Server) findRival(o session.Owner, client string, suffices func(Rights) bool) (rival session.Owner, ok bool) {
+func (s *Server) findRival(o session.Owner, client string, suffices func(auth.Rights) bool) (rival session.Owner, ok bool) {
 	user := o.Holder().User
 	if s.isAnonymous(o) {
 		user = ""
@@ -214,7 +216,7 @@ func (s *Server) idOwner(client string) (o session.Owner, ok bool) {
 }
 
 // counts reports whether o is a verified user that still exists, and whose permissions with a client id are sufficient.
-func (s *Server) counts(o session.Owner, client string, suffices func(Rights) bool) bool {
+func (s *Server) counts(o session.Owner, client string, suffices func(auth.Rights) bool) bool {
 	if s.isAnonymous(o) || s.isGone(o) {
 		return false
 	}
@@ -223,7 +225,7 @@ func (s *Server) counts(o session.Owner, client string, suffices func(Rights) bo
 	return r == nil || isUnknown || suffices(r)
 }
 
-func hasAnyRight(r Rights) bool { return !r.IsEmpty() }
+func hasAnyRight(r auth.Rights) bool { return !r.IsEmpty() }
 
 // registerID makes the client's user the owner of its client id, or keeps it so. If another user has the id, it reports that.
 // Any goroutine may call it after the login.
@@ -254,7 +256,7 @@ func (c *conn) reportSecondUser(owner, second string) {
 	if owner == c.client {
 		reason += "; an id always belongs to the user with that name"
 	}
-	c.report(Problem{Kind: ClientIDShared, Reason: reason})
+	c.report(problem.Problem{Kind: problem.ClientIDShared, Reason: reason})
 }
 
 // registerInterval is the time between calls of registerID for open connections, so that neither the owner of an id nor the
@@ -296,7 +298,7 @@ func (s *Server) Forget(ctx context.Context, client string) error {
 		}
 	}
 	err := s.registry.Forget(ctx, client)
-	s.problems.remove(ClientIDShared, client)
+	s.problems.remove(problem.ClientIDShared, client)
 	if len(conns) > 0 && errors.Is(err, session.ErrUnknownClient) {
 		return nil
 	}

@@ -12,8 +12,10 @@ import (
 	"testing"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 )
 
 // userList is an Authenticator that accepts its users with any password.
@@ -28,7 +30,7 @@ func (*userList) Problem() error { return nil }
 
 func (u *userList) Authenticate(_ context.Context, _ netip.Addr, user string, _ []byte) error {
 	if !u.Has(user) {
-		return ErrBadCredentials
+		return auth.ErrBadCredentials
 	}
 	return nil
 }
@@ -202,8 +204,8 @@ func TestTwoUsersWithOneClientID(t *testing.T) {
 					squat()
 					device, _ = g.resume(packet.V311, id, asUser("adam"))
 					device.expectMessages("adam/set open")
-					namesBoth := func(p Problem) bool {
-						return p.Kind == ClientIDShared && p.Client == id && strings.Contains(p.Reason, `"adam"`) && strings.Contains(p.Reason, `"eve"`)
+					namesBoth := func(p problem.Problem) bool {
+						return p.Kind == problem.ClientIDShared && p.Client == id && strings.Contains(p.Reason, `"adam"`) && strings.Contains(p.Reason, `"eve"`)
 					}
 					if !slices.ContainsFunc(g.Problems(), namesBoth) {
 						t.Errorf("got the problems %+v, want one that names both users", g.Problems())
@@ -281,7 +283,7 @@ func TestOpenConnectionsKeepTheirIDs(t *testing.T) {
 		if got := sessions.claims.Load(); got != 5 {
 			t.Errorf("got %d claims, want one at the CONNECT and 4 renewals", got)
 		}
-		g.expectProblem(Problem{Kind: ClientIDShared, Client: "valve", User: "eve"})
+		g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "valve", User: "eve"})
 		if err := g.Forget(context.Background(), "valve"); err != nil || len(g.Problems()) > 0 {
 			t.Errorf("after Forget: got the error %v and the problems %+v, want none", err, g.Problems())
 		}

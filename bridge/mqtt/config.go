@@ -3,13 +3,13 @@ package mqtt
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"net/netip"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/session"
@@ -27,44 +27,6 @@ type Appender interface {
 	// called exactly once, perhaps before Append returns.
 	Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
 }
-
-// Authenticator checks passwords. Many connections call it at once, so it has to limit its use of processor time.
-type Authenticator interface {
-	// Authenticate returns nil if the password is right, and ErrBadCredentials if the user is unknown or the password
-	// is wrong. Any other error means that the password could not be checked now. ctx ends when the client has waited
-	// for too long.
-	Authenticate(ctx context.Context, from netip.Addr, user string, password []byte) error
-	// Has reports whether the user exists.
-	Has(user string) bool
-	// Problem returns an error if the users can't be read, or only some of them.
-	Problem() error
-}
-
-// Access decides which topics clients may use.
-type Access interface {
-	// Rights returns the rights of a client. user is "" if the client has no user name.
-	Rights(user, client string) Rights
-	// Problem returns an error if some rules can't be used.
-	Problem() error
-}
-
-// Rights are the topics that a client may use. When the rules change, the rights change, too. The methods are called for
-// each message, from several goroutines, and must not block.
-type Rights interface {
-	MayPublish(topic string) bool
-	// MaySubscribe returns false if the client may receive no topic that matches the filter.
-	MaySubscribe(filter string) bool
-	MayReceive(topic string) bool
-	// MayReceiveAll returns true only if the client may receive each topic that matches the filter, and none of except.
-	MayReceiveAll(filter string, except ...string) bool
-	// MayPublishAll returns true only if the client may publish to each topic that matches the filter.
-	MayPublishAll(filter string) bool
-	// IsEmpty reports whether the client may use no topic at all.
-	IsEmpty() bool
-}
-
-// ErrBadCredentials is the error of an Authenticator for an unknown user or a wrong password.
-var ErrBadCredentials = errors.New("unknown user or wrong password")
 
 // Listener is the configuration of one listener. The tags of Listener, Route and Limits are keys of the configuration
 // file. The package agent/config has checked the values.
@@ -105,8 +67,8 @@ const (
 // Config is the configuration of a Server.
 type Config struct {
 	Listeners []Listener
-	Auth      Authenticator // nil without users
-	Accounts  Accounts      // also of users with a certificate, which need no Auth
+	Auth      auth.Authenticator // nil without users
+	Accounts  auth.Accounts      // also of users with a certificate, which need no Auth
 	// Revision returns a number that increases when Accounts or Access may have changed. It may be nil.
 	Revision func() uint64
 	// Router is called for each CONNECT. A connection uses the same Router until it ends, so that all its records of a
@@ -121,12 +83,12 @@ type Config struct {
 	Version  string                                         // of the program, for $SYS
 	Shares   fanout.Site                                    // nil if only clients of this gateway share subscriptions
 	Sessions session.Store                                  // nil if sessions end with this process
-	Access   Access                                         // nil if every client may use every topic
+	Access   auth.Access                                    // nil if every client may use every topic
 	// LateAuth is for a server without Auth, whose listeners need no user. It returns nil until there are users. From then on
 	// a client that sends a name needs its password, or it would get that user's permissions. LateAuth may be nil.
-	LateAuth func() Authenticator
+	LateAuth func() auth.Authenticator
 	// ListenerAccess has the ACL of each Listener.ACLFile.
-	ListenerAccess map[string]Access
+	ListenerAccess map[string]auth.Access
 
 	Commands Commands // nil if records of metadata.OrdersStream are like all others
 

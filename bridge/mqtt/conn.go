@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
@@ -51,7 +52,7 @@ type conn struct {
 	user          string          // the same; as the client sent it, or from its certificate
 	sessionKey    string          // the client id, scoped by user: see clientid.go. Never shown or in a record; set with Server.mu held
 	holder        quota.Holder    // set before isClient
-	rights        Rights          // nil if the client may use every topic
+	rights        auth.Rights     // nil if the client may use every topic
 	keepAlive     time.Duration   // 1.5 times the keep alive; 0 without one
 	router        *Router         // nil before the CONNACK
 	clientLimits  clientLimits    // set with mu held
@@ -99,7 +100,7 @@ type conn struct {
 
 	// Other locks guard these fields.
 	loginMu    sync.Mutex
-	login      Login         // loginMu, as soon as c has its client id
+	login      auth.Login    // loginMu, as soon as c has its client id
 	released   chan struct{} // Server.mu; see idReleased
 	descriptor int32         // idle.mu
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/base/quota"
@@ -169,19 +170,19 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 		c.unverified = true
 		return nil
 	}
-	auth := c.s.config.Auth
-	if auth == nil && c.s.config.LateAuth != nil {
-		auth = c.s.config.LateAuth()
+	authenticator := c.s.config.Auth
+	if authenticator == nil && c.s.config.LateAuth != nil {
+		authenticator = c.s.config.LateAuth()
 	}
-	if auth == nil {
+	if authenticator == nil {
 		return nil // without users every name is accepted
 	}
 	c.login.UsePassword(c.s.config.Accounts, string(p.UserName))
-	err = auth.Authenticate(ctx, quota.Network(addressOf(c.net.RemoteAddr())), string(p.UserName), p.Password)
+	err = authenticator.Authenticate(ctx, quota.Network(addressOf(c.net.RemoteAddr())), string(p.UserName), p.Password)
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, ErrBadCredentials):
+	case errors.Is(err, auth.ErrBadCredentials):
 		return &packet.Error{Reason: packet.BadUserNameOrPassword, Detail: err.Error()}
 	}
 	return &packet.Error{Reason: packet.ServerBusy, Detail: err.Error()}

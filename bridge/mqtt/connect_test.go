@@ -15,7 +15,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/problem"
 )
 
 func TestConnackProperties(t *testing.T) {
@@ -82,7 +84,7 @@ func (u fakeUsers) Authenticate(_ context.Context, _ netip.Addr, user string, pa
 	case user == "eve" && string(password) == "secret":
 		return nil
 	}
-	return ErrBadCredentials
+	return auth.ErrBadCredentials
 }
 
 func withLogin(user, password string) func(*packet.Connect) {
@@ -95,7 +97,7 @@ func withLogin(user, password string) func(*packet.Connect) {
 func TestUsers(t *testing.T) {
 	for _, tc := range []struct {
 		name      string
-		auth      Authenticator
+		auth      auth.Authenticator
 		anonymous bool
 		change    func(*packet.Connect)
 		want      packet.Reason
@@ -149,7 +151,7 @@ func TestConnectDeadline(t *testing.T) {
 			}
 		}
 		sending.Wait()
-		g.expectProblem(Problem{Kind: DevicesRefused, Count: 2, Reason: "it sends no CONNECT"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesRefused, Count: 2, Reason: "it sends no CONNECT"})
 	})
 }
 
@@ -225,7 +227,7 @@ func TestAcceptContinuesAfterErrors(t *testing.T) {
 	if got := s.count.acceptErrors.Get(); got != 5 {
 		t.Errorf("%d errors counted, want 5", got)
 	}
-	g.expectProblem(Problem{Kind: DevicesLimited, Count: 5, Reason: "... too many open files"})
+	g.expectProblem(problem.Problem{Kind: problem.DevicesLimited, Count: 5, Reason: "... too many open files"})
 	c.nc.Close()
 	cancel()
 	<-done

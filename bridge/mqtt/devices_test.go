@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
 )
 
 // These tests send the same packets as common MQTT devices and programs, with the same options and timing. They follow their
@@ -305,7 +306,7 @@ func TestSparkplug(t *testing.T) {
 		edge.expectMessages("retained " + state + ` {"online":false,"timestamp":1}`)
 		connectHost("2")
 		edge.expectMessages(state + ` {"online":true,"timestamp":2}`)
-	}, func(c *setup) { c.Routes = []Route{{Filter: "spBv1.0/#", Stream: "mqtt", Key: "{sparkplug}"}} })
+	}, func(c *setup) { c.Routes = []record.Route{{Filter: "spBv1.0/#", Stream: "mqtt", Key: "{sparkplug}"}} })
 }
 
 // Node-RED connects without a client id. It publishes messages when it connects and when it disconnects, and has a will.

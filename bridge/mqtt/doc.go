@@ -6,7 +6,7 @@
 //
 // # The way of a message
 //
-// The connection's goroutine reads a PUBLISH, finds its [Route], makes a record, adds an entry to the client's [AckQueue],
+// The connection's goroutine reads a PUBLISH, finds its [record.Route], makes a record, adds an entry to the client's [AckQueue],
 // and passes the record to the [Appender], which copies it and returns. When the record is committed, the Appender calls
 // Complete for it. After all records of a commit it calls Flush once. So the acks of a commit leave in one write, in the
 // order of the client's PUBLISHes.
@@ -21,13 +21,13 @@
 // # Access
 //
 // A listener can use TLS and WebSocket: see listener.open. The user of a client comes from its password or its
-// certificate. [Access] decides which topics the user may publish to and receive. Client ids are scoped by user, so no
+// certificate. [auth.Access] decides which topics the user may publish to and receive. Client ids are scoped by user, so no
 // user can end, read or block the session of another: see clientid.go. A connection ends when
-// its user, password or certificate is no longer valid: see [Login].
+// its user, password or certificate is no longer valid: see [auth.Login].
 //
 // # Problems
 //
-// A small table for the gateway's status lists refused clients and refused messages: see [Problem].
+// A small table for the gateway's status lists refused clients and refused messages: see [problem.Problem].
 //
 // # Goroutines
 //

@@ -11,6 +11,7 @@ import (
 
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/netutil/admission"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/retry"
 )
 
@@ -141,7 +142,7 @@ func (s *Server) accept(ctx context.Context, l *listener, socket net.Listener) {
 		nc, err := retry.Accept(ctx, socket.Accept, func(err error) {
 			s.count.acceptErrors.Inc()
 			s.connectionsOf(l).EndPending()
-			s.problems.add(Problem{Kind: DevicesLimited, Reason: err.Error() + " (LimitNOFILE in the service's unit, or ulimit -n)"})
+			s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Reason: err.Error() + " (LimitNOFILE in the service's unit, or ulimit -n)"})
 		})
 		if err != nil {
 			return
@@ -158,7 +159,7 @@ func (s *Server) ServeConn(nc net.Conn) { s.handleConn(nc, &listener{anonymous: 
 func (s *Server) handleConn(nc net.Conn, l *listener) {
 	if !s.failures.Allows(addressOf(nc.RemoteAddr()), time.Now()) {
 		s.count.connectsRefused(refusedFailures).Inc()
-		s.problems.add(Problem{Kind: DevicesLimited, Address: addressText(nc), Reason: fmt.Sprintf("more than %d connections a second fail", s.limits.FailureRate)})
+		s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Address: addressText(nc), Reason: fmt.Sprintf("more than %d connections a second fail", s.limits.FailureRate)})
 		nc.Close()
 		return
 	}

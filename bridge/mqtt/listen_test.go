@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
@@ -75,7 +76,7 @@ func TestWhoGetsIntoAListener(t *testing.T) {
 // ownRules is the ACL of a listener: each name may use the topics below own/NAME.
 type ownRules struct{ rules }
 
-func (ownRules) Rights(user, _ string) Rights { return userRights{"own/" + user} }
+func (ownRules) Rights(user, _ string) auth.Rights { return userRights{"own/" + user} }
 
 // Messages and wills are subject to the ACL of the client's listener. A name without a password gets nothing from the server's ACL.
 func TestACLOfAListener(t *testing.T) {
@@ -91,7 +92,7 @@ func TestACLOfAListener(t *testing.T) {
 		{Listener{Anonymous: true, Passwords: IgnorePasswords, ACLFile: "own"}, "own/adam/x"},
 	} {
 		g := autoCommit(start(t, withListeners(test.listener), func(c *setup) {
-			c.Access, c.ListenerAccess = rules{}, map[string]Access{"own": ownRules{}}
+			c.Access, c.ListenerAccess = rules{}, map[string]auth.Access{"own": ownRules{}}
 		}))
 		c := g.connect(packet.V5, "c", withLogin("adam", ""))
 		var published []string
@@ -120,7 +121,7 @@ func TestACLOfAListener(t *testing.T) {
 
 // Another gateway publishes the will of a client whose gateway has failed. It may have the listener's ACL elsewhere, or not at all.
 func TestACLOfAnotherGatewaysListener(t *testing.T) {
-	s := New(Config{ListenerAccess: map[string]Access{"/here/own": ownRules{}, "/a/twice": ownRules{}, "/b/twice": ownRules{}}})
+	s := New(Config{ListenerAccess: map[string]auth.Access{"/here/own": ownRules{}, "/a/twice": ownRules{}, "/b/twice": ownRules{}}})
 	for path, want := range map[string]bool{"/there/own": true, "/a/twice": true, "/there/twice": false, "/there/other": false} {
 		if got := s.rightsOf(session.Owner{User: "adam", ACL: path}, "c").MayPublish("own/adam/x"); got != want {
 			t.Errorf("%s: got %v, want %v", path, got, want)

@@ -2,73 +2,17 @@ package mqtt
 
 import (
 	"context"
-	"errors"
-	"time"
 
-	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/retry"
 )
 
-// Account is the state of a user name. The zero value is that of a name that never was a user.
-type Account struct {
-	Password  uint64 // changes when the password is set; 0 if the name is no user
-	IsRemoved bool   // the operator has removed the user, so its certificate is refused, too
-}
-
-// Accounts returns the current Account of a name. It may be nil.
-type Accounts func(user string) Account
-
-// Login has the proofs with which an MQTT or Kafka client has logged in. It is not safe for concurrent use.
-type Login struct {
-	Peer *certs.Peer // nil without encryption
-
-	user        string // "" unless a password or a certificate proves it
-	hasPassword bool
-	password    uint64 // Account.Password
-}
-
-// LoginInterval is the time between checks of the logins of open connections.
-const LoginInterval = time.Second
-
-var (
-	errRemoved     = errors.New("its user was removed")
-	errNewPassword = errors.New("the password of its user was changed")
-)
-
-// UseCertificate notes that the client's certificate names the user.
-func (l *Login) UseCertificate(user string) { l.user = user }
-
-// UsePassword notes the user's current password. Call it before the password is checked, which may take a minute.
-func (l *Login) UsePassword(accounts Accounts, user string) {
-	if accounts != nil {
-		l.user, l.hasPassword, l.password = user, true, accounts(user).Password
-	}
-}
-
-// Check returns an error if the user, the password or the certificate of the login is no longer valid.
-func (l *Login) Check(accounts Accounts) error {
-	if l.Peer != nil {
-		if wrong, ok := errors.AsType[*certs.ClientError](l.Peer.Check()); ok {
-			return errors.New(clientCertificateProblem(wrong))
-		}
-	}
-	if l.user == "" || accounts == nil {
-		return nil
-	}
-	switch a := accounts(l.user); {
-	case a.IsRemoved, l.hasPassword && a.Password == 0:
-		return errRemoved
-	case l.hasPassword && a.Password != l.password:
-		return errNewPassword
-	}
-	return nil
-}
-
 // watchLogins checks the connected clients after each change of users, access rules or certificates, until ctx ends.
 func (s *Server) watchLogins(ctx context.Context) {
-	tick := retry.NewTicker(LoginInterval)
+	tick := retry.NewTicker(auth.LoginInterval)
 	defer tick.Stop()
 	for checked := uint64(0); retry.Await(ctx, tick.C) == nil; {
 		revision := s.revision()
@@ -103,7 +47,7 @@ func (c *conn) checkLogin() error {
 	defer c.loginMu.Unlock()
 	err := c.login.Check(c.s.config.Accounts)
 	if err != nil && !c.isRevoked.Swap(true) {
-		c.report(Problem{Kind: AccessEnded, Reason: "disconnected, since " + err.Error()})
+		c.report(problem.Problem{Kind: problem.AccessEnded, Reason: "disconnected, since " + err.Error()})
 		c.end(packet.NotAuthorized, err.Error())
 	}
 	return err
@@ -126,7 +70,7 @@ func (c *conn) checkRights() {
 	}
 	for _, sub := range d.reader.Subscriptions() {
 		if !c.rights.MaySubscribe(topicFilter(sub.Filter)) {
-			c.report(Problem{Kind: SubscriptionsRefused, Topic: sub.Filter, Reason: aclReason + "no longer allow it to receive these topics"})
+			c.report(problem.Problem{Kind: problem.SubscriptionsRefused, Topic: sub.Filter, Reason: problem.ACLReason + "no longer allow it to receive these topics"})
 			return
 		}
 	}

@@ -9,9 +9,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/gossip/metadata"
 )
 
@@ -23,13 +25,13 @@ type directory struct {
 
 func (d *directory) use(c *setup) {
 	c.Auth, c.Access, c.Revision = anyUser{}, d, d.revision.Load
-	c.Accounts = func(user string) Account {
-		a, _ := d.accounts.LoadOrStore(user, Account{Password: 1})
-		return a.(Account)
+	c.Accounts = func(user string) auth.Account {
+		a, _ := d.accounts.LoadOrStore(user, auth.Account{Password: 1})
+		return a.(auth.Account)
 	}
 }
 
-func (d *directory) set(user string, a Account) {
+func (d *directory) set(user string, a auth.Account) {
 	d.accounts.Store(user, a)
 	d.revision.Add(1)
 }
@@ -39,8 +41,8 @@ func (d *directory) deny(user string, isDenied bool) {
 	d.revision.Add(1)
 }
 
-func (d *directory) Problem() error               { return nil }
-func (d *directory) Rights(user, _ string) Rights { return allOrNothing{d: d, user: user} }
+func (d *directory) Problem() error                    { return nil }
+func (d *directory) Rights(user, _ string) auth.Rights { return allOrNothing{d: d, user: user} }
 
 type allOrNothing struct {
 	noSecrets
@@ -58,17 +60,17 @@ func (a allOrNothing) IsEmpty() bool {
 
 // When a user or its password goes, its connections end without their wills. Other devices notice nothing.
 func TestConnectionEndsWithItsLogin(t *testing.T) {
-	for _, next := range []Account{{}, {IsRemoved: true}, {Password: 2}} {
+	for _, next := range []auth.Account{{}, {IsRemoved: true}, {Password: 2}} {
 		for _, v := range []packet.Version{packet.V311, packet.V5} {
 			synctest.Test(t, func(t *testing.T) {
 				d := &directory{}
 				g := autoCommit(start(t, inMemory, d.use))
 				other, stolen := g.connect(v, "other", asUser("adam")), g.connect(v, "stolen", asUser("eve"), withWill("valve/open", "", 0, false))
 				d.set("eve", next)
-				time.Sleep(LoginInterval)
+				time.Sleep(auth.LoginInterval)
 				stolen.expectEnd(packet.NotAuthorized)
 				other.ping()
-				g.expectProblem(Problem{Kind: AccessEnded, User: "eve"})
+				g.expectProblem(problem.Problem{Kind: problem.AccessEnded, User: "eve"})
 				if next.Password == 0 { // a will that has waited for its delay
 					g.PublishWill("away", session.Owner{User: "eve"}, &session.Will{Message: packet.Publish{Topic: []byte("valve/open")}}, func(error) {})
 				}
@@ -95,13 +97,13 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 	for _, name := range []string{"other", "revoked", "removed"} {
 		cert, key := a.Issue(name)
 		pairs[name] = certstest.Load(t, cert, key)
-		d.set(name, Account{})
+		d.set(name, auth.Account{})
 		clients[name] = dial(name)
 		clients[name].sendConnect(name)
 	}
 	a.Revoke(pairs["revoked"])
 	clients["revoked"].expectEnd(packet.NotAuthorized)
-	d.set("removed", Account{IsRemoved: true})
+	d.set("removed", auth.Account{IsRemoved: true})
 	clients["removed"].expectEnd(packet.NotAuthorized)
 	again := dial("removed")
 	again.expectConnack(packet.NotAuthorized, "again")
@@ -123,10 +125,10 @@ func TestLostRightEndsDeliveries(t *testing.T) {
 		id := c.expectDelivery().PacketID
 		c.expectDelivery()
 		d.deny("eve", true)
-		time.Sleep(2 * LoginInterval)
+		time.Sleep(2 * auth.LoginInterval)
 		c.sendAck(packet.TypePuback, id)
 		c.ping()
-		if !slices.ContainsFunc(g.Problems(), func(p Problem) bool { return p.Kind == SubscriptionsRefused && p.Client == "dev" }) {
+		if !slices.ContainsFunc(g.Problems(), func(p problem.Problem) bool { return p.Kind == problem.SubscriptionsRefused && p.Client == "dev" }) {
 			t.Errorf("got %+v, want the subscription without a right", g.Problems())
 		}
 		c.leave(packet.Disconnect{})

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"path/filepath"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 )
 
 // errDenied is the error of a PUBLISH that the access rules forbid.
-var errDenied = errors.New(aclReason + "do not allow it to publish to this topic")
+var errDenied = errors.New(problem.ACLReason + "do not allow it to publish to this topic")
 
 // owner returns the user and address of the client. Any goroutine may call it after the login.
 func (c *conn) owner() session.Owner {
@@ -35,7 +37,7 @@ func (c *conn) verifiedUser() string {
 //
 // A name that the client only claims counts in the listener's own ACL, whose author knows that the listener checks no passwords.
 // It never counts in the server's ACL, which has the permissions of the real users.
-func (s *Server) rightsOf(o session.Owner, client string) Rights {
+func (s *Server) rightsOf(o session.Owner, client string) auth.Rights {
 	switch {
 	case o.ACL == session.NoACL, o.ACL == "" && s.config.Access == nil:
 		return nil
@@ -50,7 +52,7 @@ func (s *Server) rightsOf(o session.Owner, client string) Rights {
 
 // listenerAccess returns the ACL in a file, or nil if no listener has it. The path may come from a session of another gateway,
 // which has the same file in another directory.
-func (s *Server) listenerAccess(path string) (found Access) {
+func (s *Server) listenerAccess(path string) (found auth.Access) {
 	if a, ok := s.config.ListenerAccess[path]; ok {
 		return a
 	}

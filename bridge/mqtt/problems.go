@@ -9,47 +9,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
-)
 
-// Problem is a reason why a device can't connect, or why its messages are not stored. Client, User and Address are empty if
-// they are unknown, or if the entry is for several devices.
-type Problem struct {
-	Kind    string    `json:"kind"`
-	Client  string    `json:"client_id,omitempty"`
-	User    string    `json:"user,omitempty"`
-	Address string    `json:"address,omitempty"`
-	Topic   string    `json:"topic,omitempty"` // of the last refused message
-	Reason  string    `json:"reason"`
-	Count   int64     `json:"count,omitempty"`
-	First   time.Time `json:"first,omitzero"`
-	Last    time.Time `json:"last,omitzero"`
-
-	limit       string // of a ShareUsedUp: each limit has its own entry
-	isUncertain bool   // a lost network or a start of the server may be the cause, so the problem is listed only after repetitions
-}
-
-// aclReason begins the reason of each problem that an ACL has caused.
-const aclReason = "the access rules "
-
-// IsDenial reports whether an ACL has denied the message or subscription.
-func (p *Problem) IsDenial() bool { return strings.Contains(p.Reason, aclReason) }
-
-// The kinds of Problem. Each is the code of a warning.
-const (
-	DevicesRefused  = "DEVICES_REFUSED"
-	AccessEnded     = "ACCESS_ENDED"
-	DevicesLimited  = "DEVICES_LIMITED"
-	ShareUsedUp     = "SHARE_USED_UP"
-	ClientIDShared  = "CLIENT_ID_SHARED"
-	MessagesRefused = "MESSAGES_REFUSED"
-
-	SubscriptionsRefused = "SUBSCRIPTIONS_REFUSED"
-	BridgeLoop           = "BRIDGE_LOOP"
-	KafkaRequestRefused  = "KAFKA_REQUEST_REFUSED"
-
-	FileWrong           = "FILE_WRONG"           // the access rules or a certificate can't be used, or only in part
-	CertificateExpires  = "CERTIFICATE_EXPIRES"  // it expires soon
-	CertificateUnusable = "CERTIFICATE_UNUSABLE" // a listener has no certificate, or an expired one
+	"cistern/bridge/problem"
 )
 
 const (
@@ -69,13 +30,13 @@ const (
 // problemTable has the problems of the last minutes.
 type problemTable struct {
 	mu  sync.Mutex
-	all map[problemKey]*Problem
+	all map[problemKey]*problem.Problem
 }
 
 type problemKey struct{ kind, client, user, address, limit string }
 
 // add adds t, or counts it if it is known.
-func (p *problemTable) add(t Problem) {
+func (p *problemTable) add(t problem.Problem) {
 	t.Client, t.User, t.Topic = displayName(t.Client), displayName(t.User), displayName(t.Topic)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -86,15 +47,15 @@ func (p *problemTable) add(t Problem) {
 	if e.Count == 1 {
 		e.First = now
 	}
-	e.isUncertain = t.isUncertain && (e.isUncertain || e.Count == 1)
+	e.Uncertain = t.Uncertain && (e.Uncertain || e.Count == 1)
 	e.Topic, e.Reason, e.Last = t.Topic, t.Reason, now
 }
 
 // entry returns the entry for t. If there are too many devices with problems, further devices of an address share an entry,
 // and then all further devices.
-func (p *problemTable) entry(t *Problem) *Problem {
-	key := problemKey{kind: t.Kind, client: t.Client, user: t.User, address: t.Address, limit: t.limit}
-	if t.Kind == DevicesLimited {
+func (p *problemTable) entry(t *problem.Problem) *problem.Problem {
+	key := problemKey{kind: t.Kind, client: t.Client, user: t.User, address: t.Address, limit: t.Limit}
+	if t.Kind == problem.DevicesLimited {
 		key.limit = t.Reason
 	}
 	ofKind, ofAddress := 0, 0
@@ -114,15 +75,15 @@ func (p *problemTable) entry(t *Problem) *Problem {
 		key = problemKey{kind: t.Kind}
 	}
 	if p.all[key] == nil {
-		p.all[key] = &Problem{Kind: t.Kind, Client: key.client, User: key.user, Address: key.address}
+		p.all[key] = &problem.Problem{Kind: t.Kind, Client: key.client, User: key.user, Address: key.address}
 	}
 	return p.all[key]
 }
 
 func (p *problemTable) expire(now time.Time) {
-	maps.DeleteFunc(p.all, func(_ problemKey, t *Problem) bool {
+	maps.DeleteFunc(p.all, func(_ problemKey, t *problem.Problem) bool {
 		lasts := problemExpiry
-		if t.Kind == DevicesRefused && t.isUncertain || t.Kind == ClientIDShared && !t.isCertain() {
+		if t.Kind == problem.DevicesRefused && t.Uncertain || t.Kind == problem.ClientIDShared && !isCertain(t) {
 			lasts = uncertainExpiry
 		}
 		return now.Sub(t.Last) > lasts
@@ -130,11 +91,11 @@ func (p *problemTable) expire(now time.Time) {
 }
 
 // isCertain reports whether p has another cause than a lost network, or many devices that connect at the same time.
-func (p *Problem) isCertain() bool {
-	if p.Kind == DevicesRefused && p.isUncertain {
+func isCertain(p *problem.Problem) bool {
+	if p.Kind == problem.DevicesRefused && p.Uncertain {
 		return p.Last.Sub(p.First) >= busyTime
 	}
-	return !p.isUncertain || p.Client != "" && p.Count >= repetitionsMin
+	return !p.Uncertain || p.Client != "" && p.Count >= repetitionsMin
 }
 
 // connected removes the entries of a refused device that has now connected. Some devices have no client id, or a new one for
@@ -143,10 +104,10 @@ func (p *problemTable) connected(client, user, address string) {
 	client, user = displayName(client), displayName(user)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.all, func(k problemKey, _ *Problem) bool {
+	maps.DeleteFunc(p.all, func(k problemKey, _ *problem.Problem) bool {
 		same := k.client == client || k.user == user && user != "" || k.client == "" && k.user == ""
-		isBack := k.kind == AccessEnded && k.client == client && k.user == user // with the new password
-		return k.address == address && (k.kind == DevicesRefused && same || isBack)
+		isBack := k.kind == problem.AccessEnded && k.client == client && k.user == user // with the new password
+		return k.address == address && (k.kind == problem.DevicesRefused && same || isBack)
 	})
 }
 
@@ -155,21 +116,21 @@ func (p *problemTable) remove(kind, client string) {
 	client = displayName(client)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.all, func(k problemKey, _ *Problem) bool { return k.kind == kind && k.client == client })
+	maps.DeleteFunc(p.all, func(k problemKey, _ *problem.Problem) bool { return k.kind == kind && k.client == client })
 }
 
 // list returns copies of the problems. The most frequent one comes first.
-func (p *problemTable) list() []Problem {
+func (p *problemTable) list() []problem.Problem {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.expire(time.Now())
-	list := []Problem{}
+	list := []problem.Problem{}
 	for _, t := range p.all {
-		if t.isCertain() {
+		if isCertain(t) {
 			list = append(list, *t)
 		}
 	}
-	slices.SortFunc(list, func(a, b Problem) int {
+	slices.SortFunc(list, func(a, b problem.Problem) int {
 		return cmp.Or(cmp.Compare(b.Count, a.Count), a.First.Compare(b.First), cmp.Compare(a.Client, b.Client))
 	})
 	return list

@@ -9,12 +9,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/await"
 )
 
 // wantProblem waits until the server has a problem, and returns it. There must be only one.
-func (g *gateway) wantProblem() Problem {
+func (g *gateway) wantProblem() problem.Problem {
 	g.t.Helper()
 	await.True(g.t, func() bool { return len(g.Problems()) > 0 }, "a problem")
 	all := g.Problems()
@@ -26,7 +28,7 @@ func (g *gateway) wantProblem() Problem {
 
 // expectProblem compares the only problem with the fields of want that are set. A Reason that begins with "... " is a part of
 // the text.
-func (g *gateway) expectProblem(want Problem) {
+func (g *gateway) expectProblem(want problem.Problem) {
 	g.t.Helper()
 	got := g.wantProblem()
 	part, isPart := strings.CutPrefix(want.Reason, "... ")
@@ -53,7 +55,7 @@ func TestRefusedDevicesAreReported(t *testing.T) {
 		return p.AppendTo(nil)
 	}
 	for name, test := range map[string]struct {
-		auth         Authenticator
+		auth         auth.Authenticator
 		sent         []byte
 		client, user string
 		reason       string
@@ -69,8 +71,8 @@ func TestRefusedDevicesAreReported(t *testing.T) {
 			g := start(t, func(c *setup) { c.Auth = test.auth })
 			g.dial(packet.V311).write(test.sent)
 			got := g.wantProblem()
-			if got.Kind != DevicesRefused || got.Client != test.client || got.User != test.user || got.Address != "127.0.0.1" || got.Count != 1 || !strings.Contains(got.Reason, test.reason) {
-				t.Errorf("got %+v, want %s, client %q, user %q, reason: ... %s", got, DevicesRefused, test.client, test.user, test.reason)
+			if got.Kind != problem.DevicesRefused || got.Client != test.client || got.User != test.user || got.Address != "127.0.0.1" || got.Count != 1 || !strings.Contains(got.Reason, test.reason) {
+				t.Errorf("got %+v, want %s, client %q, user %q, reason: ... %s", got, problem.DevicesRefused, test.client, test.user, test.reason)
 			}
 		})
 	}
@@ -107,7 +109,7 @@ func TestBusyServerIsReported(t *testing.T) {
 		}
 		g.dial(packet.V311).sendConnect("press-7", asUser("eve"))
 		synctest.Wait()
-		g.expectProblem(Problem{Kind: DevicesRefused, Client: "press-7", Reason: "too many logins"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesRefused, Client: "press-7", Reason: "too many logins"})
 		time.Sleep(uncertainExpiry + time.Second)
 		g.expectNoProblem()
 	})
@@ -129,7 +131,7 @@ func TestRefusedMessagesAreReported(t *testing.T) {
 				c := g.connect(v, "logger", func(p *packet.Connect) { p.HasUserName, p.UserName = true, []byte("adam") })
 				p := packet.Publish{Topic: []byte(test.topic), QoS: 1, PacketID: 1, Payload: make([]byte, test.bytes)}
 				c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed before
-				g.expectProblem(Problem{Kind: MessagesRefused, Client: "logger", User: "adam", Topic: test.topic, Count: 1, Reason: "... " + test.reason})
+				g.expectProblem(problem.Problem{Kind: problem.MessagesRefused, Client: "logger", User: "adam", Topic: test.topic, Count: 1, Reason: "... " + test.reason})
 			})
 		}
 	}
@@ -148,7 +150,7 @@ func TestIncompletePackets(t *testing.T) {
 				c.expectEndAfter(packet.MessageRateTooHigh, time.Minute)
 				synctest.Wait()
 			}
-			g.expectProblem(Problem{Kind: MessagesRefused, Client: "press-7", Reason: incompletePacket})
+			g.expectProblem(problem.Problem{Kind: problem.MessagesRefused, Client: "press-7", Reason: incompletePacket})
 		})
 	}
 }
@@ -164,7 +166,7 @@ func TestReachedLimitsAreReported(t *testing.T) {
 			c.nc.Close()
 			g.awaitConnections(2)
 		}
-		g.expectProblem(Problem{Kind: ShareUsedUp, Count: 3, Address: "127.0.0.1", Reason: "it has the most connections (connections_max = 2 in [mqtt])"})
+		g.expectProblem(problem.Problem{Kind: problem.ShareUsedUp, Count: 3, Address: "127.0.0.1", Reason: "it has the most connections (connections_max = 2 in [mqtt])"})
 	})
 	t.Run("failures", func(t *testing.T) {
 		g := start(t, func(c *setup) { c.Limits.FailureRate, c.Limits.FailureBurst = 1, 1 })
@@ -173,7 +175,7 @@ func TestReachedLimitsAreReported(t *testing.T) {
 			g.open().Close()
 			return len(g.Problems()) > 0
 		}, "the failure limit")
-		g.expectProblem(Problem{Kind: DevicesLimited, Address: "127.0.0.1", Reason: "more than 1 connections a second fail"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesLimited, Address: "127.0.0.1", Reason: "more than 1 connections a second fail"})
 	})
 }
 
@@ -189,7 +191,7 @@ func TestSharedClientID(t *testing.T) {
 		old = next
 		g.awaitConnections(1)
 	}
-	g.expectProblem(Problem{Kind: ClientIDShared, Client: "ESP8266Client", Count: repetitionsMin, Reason: "two devices at 127.0.0.1"})
+	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "ESP8266Client", Count: repetitionsMin, Reason: "two devices at 127.0.0.1"})
 }
 
 // Two devices with the same client id are slow to close their ended connections. They are recognised by their addresses.
@@ -205,7 +207,7 @@ func TestSharedClientIDOfSlowDevices(t *testing.T) {
 		c := &client{t: t, nc: nc, in: packet.NewReader(nc, packet.RemainingLengthMax, nil), v: packet.V311}
 		c.sendConnect("ESP8266Client")
 	}
-	g.expectProblem(Problem{Kind: ClientIDShared, Reason: "devices at 127.0.0.1 and 127.0.0.2"})
+	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Reason: "devices at 127.0.0.1 and 127.0.0.2"})
 }
 
 // A device connects again while the server still has its old connection. This must not be reported as a shared client id.
@@ -237,24 +239,24 @@ func TestReconnectIsNotSharedClientID(t *testing.T) {
 // An attacker uses many client ids. The table stays small, has an entry with the attacker's address, and has room for other
 // devices.
 func TestProblemsAreBounded(t *testing.T) {
-	s := &problemTable{all: map[problemKey]*Problem{}}
+	s := &problemTable{all: map[problemKey]*problem.Problem{}}
 	for i := range 1000 {
-		s.add(Problem{Kind: DevicesRefused, Client: fmt.Sprint("guess-", i), Address: "10.0.0.66"})
+		s.add(problem.Problem{Kind: problem.DevicesRefused, Client: fmt.Sprint("guess-", i), Address: "10.0.0.66"})
 	}
-	s.add(Problem{Kind: DevicesRefused, Client: "press-7", Address: "10.0.0.7"})
+	s.add(problem.Problem{Kind: problem.DevicesRefused, Client: "press-7", Address: "10.0.0.7"})
 	list := s.list()
 	if first := list[0]; first.Client != "" || first.Address != "10.0.0.66" || first.Count != 1000-problemsPerAddress {
 		t.Errorf("the first entry: got %+v, want %d of 10.0.0.66", first, 1000-problemsPerAddress)
 	}
-	if !slices.ContainsFunc(list, func(x Problem) bool { return x.Client == "press-7" && x.Count == 1 }) {
+	if !slices.ContainsFunc(list, func(x problem.Problem) bool { return x.Client == "press-7" && x.Count == 1 }) {
 		t.Errorf("press-7 is missing: %+v", list)
 	}
 	for i := range 1000 { // a switch was restarted, and all devices connect again
-		s.add(Problem{Kind: ClientIDShared, Client: fmt.Sprint("press-", i), isUncertain: true})
+		s.add(problem.Problem{Kind: problem.ClientIDShared, Client: fmt.Sprint("press-", i), Uncertain: true})
 	}
 	for i := range 1000 {
-		s.add(Problem{Kind: DevicesRefused, Client: "x", Address: fmt.Sprint("10.1.0.", i)})
-		s.add(Problem{Kind: DevicesLimited, Reason: fmt.Sprint("limit ", i)})
+		s.add(problem.Problem{Kind: problem.DevicesRefused, Client: "x", Address: fmt.Sprint("10.1.0.", i)})
+		s.add(problem.Problem{Kind: problem.DevicesLimited, Reason: fmt.Sprint("limit ", i)})
 	}
 	if n := len(s.list()); n > 2*(problemsPerKind+1) {
 		t.Errorf("%d entries, want at most %d", n, 2*(problemsPerKind+1))
@@ -270,10 +272,10 @@ func TestProblemsAreBounded(t *testing.T) {
 
 func TestProblemsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &problemTable{all: map[problemKey]*Problem{}}
-		s.add(Problem{Kind: DevicesRefused, Client: "a"})
+		s := &problemTable{all: map[problemKey]*problem.Problem{}}
+		s.add(problem.Problem{Kind: problem.DevicesRefused, Client: "a"})
 		time.Sleep(problemExpiry)
-		s.add(Problem{Kind: DevicesRefused, Client: "b"})
+		s.add(problem.Problem{Kind: problem.DevicesRefused, Client: "b"})
 		if list := s.list(); len(list) != 2 {
 			t.Errorf("got %+v too soon", list)
 		}
@@ -282,7 +284,7 @@ func TestProblemsExpire(t *testing.T) {
 			t.Errorf("got %+v, want only client b", list)
 		}
 		for range 10 { // network failures, some minutes apart
-			s.add(Problem{Kind: ClientIDShared, Client: "c", isUncertain: true})
+			s.add(problem.Problem{Kind: problem.ClientIDShared, Client: "c", Uncertain: true})
 			time.Sleep(uncertainExpiry + time.Second)
 		}
 		if list := s.list(); len(list) != 0 {

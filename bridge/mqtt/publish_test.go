@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -125,7 +126,7 @@ func TestAckOrder(t *testing.T) {
 
 func TestAcksNone(t *testing.T) {
 	g := start(t, func(c *setup) {
-		c.Routes = []Route{{Filter: "#", Stream: "fast", Acks: metadata.AcksNone}}
+		c.Routes = []record.Route{{Filter: "#", Stream: "fast", Acks: metadata.AcksNone}}
 	})
 	c := g.connect(packet.V311, "dev")
 	c.publish("a", 1, 3)
@@ -225,7 +226,7 @@ func TestHeaders(t *testing.T) {
 			}
 			return batch.AppendClockMark(dst, "b007", 12345)
 		}
-		c.Routes = []Route{
+		c.Routes = []record.Route{
 			{Filter: "keyed/#", Stream: "mqtt", Key: "{clientid}", Tombstone: true},
 			{Filter: "#", Stream: "mqtt"},
 		}

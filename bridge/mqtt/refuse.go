@@ -12,6 +12,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
@@ -68,7 +69,7 @@ func (c *conn) refuseLoop(p *packet.Subscribe) error {
 			c.saveSubscriptions()
 		}
 		why := fmt.Sprintf("it subscribes to %q, and [[mqtt.source]] reads such topics from its broker, %s", displayName(filter), url)
-		c.report(Problem{Kind: BridgeLoop, Reason: why})
+		c.report(problem.Problem{Kind: problem.BridgeLoop, Reason: why})
 		c.end(packet.ImplementationSpecificError, why)
 		return errEnded
 	}
@@ -208,7 +209,7 @@ func (s *Server) refuseWill(client string, o session.Owner, w *session.Will, why
 	}
 	s.count.refused.Inc()
 	reason := "its will: " + reasonText(why)
-	s.problems.add(Problem{Kind: MessagesRefused, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
+	s.problems.add(problem.Problem{Kind: problem.MessagesRefused, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
 	if s.mayKeepRefused(o.Holder(), &w.Message) {
 		s.storeRefused(noWait, s.config.Router(), &w.Message, &record.Refusal{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
 	}

@@ -8,8 +8,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -41,7 +43,7 @@ func header(r *batch.Record, name string) string {
 // noSecrets are access rules that forbid publishing to plant/secret.
 type noSecrets struct{}
 
-func (noSecrets) Rights(string, string) Rights         { return noSecrets{} }
+func (noSecrets) Rights(string, string) auth.Rights    { return noSecrets{} }
 func (noSecrets) Problem() error                       { return nil }
 func (noSecrets) MayPublish(topic string) bool         { return topic != "plant/secret" }
 func (noSecrets) IsEmpty() bool                        { return false }
@@ -77,7 +79,7 @@ func TestRefusedMessageDoesNotBlockOthers(t *testing.T) {
 						return // the connection ends, see TestRepeatedBrokenPublish
 					}
 					g := start(t, keepRefused, func(c *setup) {
-						c.Routes, c.Access = []Route{{Filter: "plant/#", Stream: "mqtt", Acks: metadata.AcksAll}}, noSecrets{}
+						c.Routes, c.Access = []record.Route{{Filter: "plant/#", Stream: "mqtt", Acks: metadata.AcksAll}}, noSecrets{}
 					})
 					g.store.checkRecord = func(p metadata.PartitionID, r *batch.Record) error {
 						if p.Stream == "mqtt" && len(r.Value) >= 1000 {
@@ -113,7 +115,7 @@ func TestRefusedMessageDoesNotBlockOthers(t *testing.T) {
 					if len(r.Value) == 0 || header(r, "cistern.size") == "" {
 						t.Errorf("stored %d bytes with size %q, want some", len(r.Value), header(r, "cistern.size"))
 					}
-					g.expectProblem(Problem{Kind: MessagesRefused, Client: "press-7", Reason: "... " + tc.reason})
+					g.expectProblem(problem.Problem{Kind: problem.MessagesRefused, Client: "press-7", Reason: "... " + tc.reason})
 				})
 			}
 		}
@@ -283,7 +285,7 @@ func TestPostponedMessages(t *testing.T) {
 				t.Run(fmt.Sprint(refusal, " ", v, " QoS ", qos), func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
 						g := start(t, inMemory, keepRefused, func(c *setup) {
-							c.Routes = []Route{{Filter: "alarm", Stream: "alarms", Acks: metadata.AcksAll}, {Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll}}
+							c.Routes = []record.Route{{Filter: "alarm", Stream: "alarms", Acks: metadata.AcksAll}, {Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll}}
 							c.Limits.ResendTime, c.Limits.LingerTime = time.Second, time.Second
 						})
 						g.store.auto.Store(true)

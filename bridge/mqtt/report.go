@@ -7,35 +7,31 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/quota"
 )
 
 // Problems returns the reasons why devices or their messages are refused now. The most frequent reason comes first.
-func (s *Server) Problems() []Problem {
+func (s *Server) Problems() []problem.Problem {
 	list := s.problems.list()
 	if s.config.Auth != nil {
 		if err := s.config.Auth.Problem(); err != nil {
-			list = slices.Insert(list, 0, Problem{Kind: DevicesRefused, Reason: err.Error()})
+			list = slices.Insert(list, 0, problem.Problem{Kind: problem.DevicesRefused, Reason: err.Error()})
 		}
 	}
 	return append(list, s.fileProblems(time.Now())...)
 }
 
 // Report adds a problem that another part has found, such as one of a Kafka client.
-func (s *Server) Report(p Problem) {
-	if p.Kind == ShareUsedUp {
+func (s *Server) Report(p problem.Problem) {
+	if p.Kind == problem.ShareUsedUp {
 		s.count.shortages.Inc()
 		s.limiter.Warn("mqtt: a limit is reached, and the user or address with the most gives way", "user", displayName(p.User), "address", p.Address, "why", p.Reason)
 	}
 	s.problems.add(p)
 }
 
-func (s *Server) reportShortage(shortage quota.Shortage) { s.Report(ShareProblem(shortage)) }
-
-// ShareProblem returns the problem of a holder that has given way.
-func ShareProblem(s quota.Shortage) Problem {
-	return Problem{Kind: ShareUsedUp, User: s.Holder.User, Address: s.Holder.Address, Reason: s.String(), limit: s.Thing}
-}
+func (s *Server) reportShortage(shortage quota.Shortage) { s.Report(problem.ShareProblem(shortage)) }
 
 // Recovered removes the problems of a refused client that has now logged in.
 func (s *Server) Recovered(client, user, address string) { s.problems.connected(client, user, address) }
@@ -44,13 +40,13 @@ func (s *Server) Recovered(client, user, address string) { s.problems.connected(
 func (c *conn) address() string { return addressText(c.net) }
 
 // report adds a problem of the client. Any goroutine may call it.
-func (c *conn) report(t Problem) {
+func (c *conn) report(t problem.Problem) {
 	t.Client, t.User, t.Address = c.client, c.user, c.address()
 	c.s.problems.add(t)
 }
 
 func (s *Server) reportNoMemory() {
-	s.problems.add(Problem{Kind: DevicesLimited, Reason: fmt.Sprintf("unfinished messages of all devices use all of their %d MiB of memory", s.limits.MemoryBytes>>20)})
+	s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Reason: fmt.Sprintf("unfinished messages of all devices use all of their %d MiB of memory", s.limits.MemoryBytes>>20)})
 }
 
 // reportRefusedConnect counts and reports a refused CONNECT.
@@ -65,7 +61,7 @@ func (c *conn) reportRefusedConnect(err error) {
 		c.s.reportNoMemory()
 	case wrong.Reason == packet.QuotaExceeded: // admitClient has reported it
 	default:
-		c.report(Problem{Kind: DevicesRefused, Reason: wrong.Detail, isUncertain: wrong.Reason == packet.ServerBusy})
+		c.report(problem.Problem{Kind: problem.DevicesRefused, Reason: wrong.Detail, Uncertain: wrong.Reason == packet.ServerBusy})
 	}
 }
 
@@ -84,7 +80,7 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	var wrong *packet.Error
 	switch {
 	case errors.As(err, &wrong) && wrong.Detail == incompletePacket:
-		c.report(Problem{Kind: MessagesRefused, Reason: incompletePacket, isUncertain: true})
+		c.report(problem.Problem{Kind: problem.MessagesRefused, Reason: incompletePacket, Uncertain: true})
 		return
 	case wrong == nil, wrong.Reason == packet.KeepAliveTimeout:
 		return // the client left, or lost its network
@@ -96,7 +92,7 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	if h.Type == packet.TypePublish {
 		topic = displayName(packet.TopicOf(body))
 	}
-	c.report(Problem{Kind: MessagesRefused, Topic: topic, Reason: reasonText(wrong)})
+	c.report(problem.Problem{Kind: problem.MessagesRefused, Topic: topic, Reason: reasonText(wrong)})
 }
 
 // logUnstored logs a message that can't be stored now. The status has its own warning for the reason. Any goroutine may call it.
@@ -108,7 +104,7 @@ func (c *conn) logUnstored(topic string, err error) {
 func (c *conn) reportRefusedMessage(topic []byte, err error) {
 	reason := reasonText(err)
 	c.s.limiter.Warn("mqtt: message refused", "client", c.client, "topic", displayName(topic), "reason", reason)
-	c.report(Problem{Kind: MessagesRefused, Topic: displayName(topic), Reason: reason})
+	c.report(problem.Problem{Kind: problem.MessagesRefused, Topic: displayName(topic), Reason: reason})
 }
 
 // reportSharedID reports that the devices of c and its successor use the same client id. successor is nil if it is a
@@ -122,7 +118,7 @@ func (c *conn) reportSharedID(successor *conn) {
 	if a == b {
 		reason = "two devices at " + a
 	}
-	c.s.problems.add(Problem{Kind: ClientIDShared, Client: c.client, Reason: reason, isUncertain: true})
+	c.s.problems.add(problem.Problem{Kind: problem.ClientIDShared, Client: c.client, Reason: reason, Uncertain: true})
 }
 
 // origin returns the address and the user of a client. Any goroutine may call it after the login.

@@ -14,6 +14,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -113,7 +114,7 @@ func TestUnfinishedDeliveryOfDeletedStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var isDeleted atomic.Bool
 		g := autoCommit(start(t, inMemory, func(c *setup) {
-			c.Routes = []Route{{Filter: "old", Stream: "old"}, {Filter: "new", Stream: "new"}}
+			c.Routes = []record.Route{{Filter: "old", Stream: "old"}, {Filter: "new", Stream: "new"}}
 			logs := c.Logs
 			c.Logs = func(p metadata.PartitionID) (fanout.Log, error) {
 				if p.Stream == "old" && isDeleted.Load() {

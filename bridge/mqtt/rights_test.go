@@ -4,7 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/problem"
 	"cistern/gossip/metadata"
 )
 
@@ -13,7 +15,7 @@ type rules struct{}
 
 type userRights struct{ user string }
 
-func (rules) Rights(user, _ string) Rights { return userRights{user} }
+func (rules) Rights(user, _ string) auth.Rights { return userRights{user} }
 
 func (rules) Problem() error { return nil }
 
@@ -40,7 +42,7 @@ func TestAccessRules(t *testing.T) {
 			if got := adam.subscribe("eve/#", packet.Options(qos)); got != packet.NotAuthorized && (v == packet.V5 || got != packet.UnspecifiedError) {
 				t.Errorf("%s: got %s for a forbidden subscription, want a refusal", v, got)
 			}
-			g.expectProblem(Problem{Kind: SubscriptionsRefused, Client: "a", Topic: "eve/#"})
+			g.expectProblem(problem.Problem{Kind: problem.SubscriptionsRefused, Client: "a", Topic: "eve/#"})
 			if got := adam.subscribe("#", packet.Options(qos)); got.Failed() {
 				t.Fatalf("%s: subscription to #: got %s, want success", v, got)
 			}

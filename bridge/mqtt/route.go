@@ -5,45 +5,18 @@ import (
 	"strconv"
 	"strings"
 
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
-// Route sets the stream for messages with matching topics. For each message, the first matching route is used.
-// Topics that start with $ have no route.
-type Route struct {
-	Filter string `toml:"filter"` // MQTT topic filter
-	Stream string `toml:"stream"`
-
-	// Key is the template for the key of the record. It may contain {topic}, {clientid}, {sparkplug} for the edge node of
-	// a Sparkplug topic, and {1}, {2}, ... for a level of the topic, which is empty if the topic has fewer levels. ""
-	// means {topic}. Records with the same key keep their order.
-	Key string `toml:"key"`
-
-	Tombstone bool          `toml:"tombstone"` // an empty payload becomes a null value
-	Acks      metadata.Acks // with AcksNone, messages are confirmed before their commit
-
-	// IsLocal means that the stream does not drain. Its records take no room from the backlog, so no quota applies to them.
-	IsLocal bool
-
-	// OmitsTopic leaves the header mqtt.topic out if the key is the topic.
-	OmitsTopic bool
-
-	// HasKafkaProducers means that Kafka clients may write to the stream. They choose stream and partition by rules of their
-	// own (librdkafka hashes keys with CRC-32), so a record with any topic may be in any of its partitions.
-	HasKafkaProducers bool
-
-	// Partitions are the partitions of the stream that are used. If it is nil, all are.
-	Partitions []int32
-}
-
 // DefaultRoutes returns a route for all topics to the default stream.
-func DefaultRoutes() []Route {
-	return []Route{{Filter: "#", Stream: metadata.DefaultStream, Acks: metadata.AcksAll}}
+func DefaultRoutes() []record.Route {
+	return []record.Route{{Filter: "#", Stream: metadata.DefaultStream, Acks: metadata.AcksAll}}
 }
 
 // route is a Route that was checked.
 type route struct {
-	Route
+	record.Route
 	key        []keyPart
 	keyIsTopic bool
 	partitions int32
@@ -70,7 +43,7 @@ const (
 const topicLevelsMax = 200
 
 // compileRoutes checks routes. partitions returns the number of partitions of a stream.
-func compileRoutes(routes []Route, partitions func(string) int32) ([]*route, error) {
+func compileRoutes(routes []record.Route, partitions func(string) int32) ([]*route, error) {
 	if len(routes) == 0 {
 		routes = DefaultRoutes()
 	}
@@ -85,7 +58,7 @@ func compileRoutes(routes []Route, partitions func(string) int32) ([]*route, err
 	return compiled, nil
 }
 
-func compileRoute(r Route, partitions func(string) int32) (*route, error) {
+func compileRoute(r record.Route, partitions func(string) int32) (*route, error) {
 	c := &route{Route: r, partitions: partitions(r.Stream)}
 	if c.partitions < 1 {
 		return nil, fmt.Errorf("stream %q does not exist", r.Stream)

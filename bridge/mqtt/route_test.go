@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -19,7 +20,7 @@ func fourPartitions(stream string) int32 {
 	return 4
 }
 
-func newTestRouter(t *testing.T, routes []Route) *Router {
+func newTestRouter(t *testing.T, routes []record.Route) *Router {
 	t.Helper()
 	router, err := NewRouter(routes, fourPartitions, "", nil)
 	if err != nil {
@@ -29,7 +30,7 @@ func newTestRouter(t *testing.T, routes []Route) *Router {
 }
 
 func TestRoutes(t *testing.T) {
-	router := newTestRouter(t, []Route{
+	router := newTestRouter(t, []record.Route{
 		{Filter: "spBv1.0/#", Stream: "sparkplug", Key: "{sparkplug}"},
 		{Filter: "cell/+/+/+/#", Stream: "cells", Key: "{2}/{4}"},
 		{Filter: "alarm/#", Stream: "alarms", Key: "all"},
@@ -74,7 +75,7 @@ func TestDefaultRoute(t *testing.T) {
 // the cache.
 func TestPartitionsOfRoute(t *testing.T) {
 	for _, configured := range [][]int32{nil, {2}, {0, 3}} {
-		router := newTestRouter(t, []Route{{Filter: "#", Stream: "mqtt", Partitions: configured}})
+		router := newTestRouter(t, []record.Route{{Filter: "#", Stream: "mqtt", Partitions: configured}})
 		want := configured
 		if configured == nil {
 			want = []int32{0, 1, 2, 3}
@@ -100,7 +101,7 @@ func TestPartitionsOfRoute(t *testing.T) {
 func TestConnectionKeepsPartitions(t *testing.T) {
 	var current atomic.Pointer[Router]
 	use := func(p int32) {
-		router := newTestRouter(t, []Route{{Filter: "#", Stream: "mqtt", Partitions: []int32{p}}})
+		router := newTestRouter(t, []record.Route{{Filter: "#", Stream: "mqtt", Partitions: []int32{p}}})
 		current.Store(router)
 	}
 	use(1)
@@ -137,15 +138,15 @@ func TestTopicLevel(t *testing.T) {
 
 func TestInvalidRoutes(t *testing.T) {
 	for name, tc := range map[string]struct {
-		route Route
+		route record.Route
 		want  string // part of the error
 	}{
-		"no stream":    {Route{Filter: "#", Stream: "absent"}, "does not exist"},
-		"open brace":   {Route{Filter: "#", Stream: "s", Key: "a{topic"}, "without a }"},
-		"unknown name": {Route{Filter: "#", Stream: "s", Key: "{user}"}, "{user} is unknown"},
-		"level 0":      {Route{Filter: "#", Stream: "s", Key: "{0}"}, "{0} is unknown"},
+		"no stream":    {record.Route{Filter: "#", Stream: "absent"}, "does not exist"},
+		"open brace":   {record.Route{Filter: "#", Stream: "s", Key: "a{topic"}, "without a }"},
+		"unknown name": {record.Route{Filter: "#", Stream: "s", Key: "{user}"}, "{user} is unknown"},
+		"level 0":      {record.Route{Filter: "#", Stream: "s", Key: "{0}"}, "{0} is unknown"},
 	} {
-		_, err := compileRoutes([]Route{tc.route}, fourPartitions)
+		_, err := compileRoutes([]record.Route{tc.route}, fourPartitions)
 		if err == nil || !strings.Contains(err.Error(), tc.want) || !strings.Contains(err.Error(), "route 1") {
 			t.Errorf("%s: got %v, want route 1: ... %s", name, err, tc.want)
 		}
@@ -162,7 +163,7 @@ func TestRoutingAllocatesNothing(t *testing.T) {
 }
 
 func TestMap(t *testing.T) {
-	router, err := NewRouter([]Route{
+	router, err := NewRouter([]record.Route{
 		{Filter: "cmd/#", Stream: "commands", Key: "{2}", Tombstone: true, OmitsTopic: true},
 		{Filter: "metered/#", Stream: "mqtt", OmitsTopic: true},
 		{Filter: "#", Stream: "mqtt"},
@@ -217,7 +218,7 @@ func describe(r *batch.Record) string {
 // A subscription to a single topic reads one partition if the key is the topic, and otherwise all.
 func TestSubscriptionReadsFewPartitions(t *testing.T) {
 	for key, want := range map[string]int{"": 1, "{topic}": 1, "{1}": 4} {
-		r := newTestRouter(t, []Route{{Filter: "#", Stream: "s", Key: key}})
+		r := newTestRouter(t, []record.Route{{Filter: "#", Stream: "s", Key: key}})
 		got := r.Partitions("a/b")
 		if len(got) != want || want == 1 && got[0] != r.resolve("a/b", "").partition {
 			t.Errorf("key %q: got %v, want %d partitions", key, got, want)

@@ -26,7 +26,7 @@ type Router struct {
 //
 // clockMark is called for each record. It appends the value of the header cistern.clock, or nothing if the clock is right.
 // It may be nil.
-func NewRouter(routes []Route, partitions func(stream string) int32, site string, clockMark func(dst []byte, now time.Time) []byte) (*Router, error) {
+func NewRouter(routes []record.Route, partitions func(stream string) int32, site string, clockMark func(dst []byte, now time.Time) []byte) (*Router, error) {
 	compiled, err := compileRoutes(routes, partitions)
 	if err != nil {
 		return nil, err

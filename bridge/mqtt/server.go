@@ -13,6 +13,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/admission"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
@@ -68,7 +69,7 @@ func New(config Config) *Server {
 		count:     newCounters(config.Metrics),
 		log:       log,
 		limiter:   retry.NewLogLimiter(log),
-		problems:  &problemTable{all: map[problemKey]*Problem{}},
+		problems:  &problemTable{all: map[problemKey]*problem.Problem{}},
 		failures:  admission.NewFailures(limits.FailureRate, limits.FailureBurst),
 		memory:    &memory{max: int64(limits.MemoryBytes)},
 		conns:     map[*conn]struct{}{},

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
@@ -310,7 +311,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	d := new(router.resolve(string(w.Message.Topic), client))
 	err := d.refusal()
 	if s.isRemoved(o) {
-		s.refuseWill(client, o, w, errRemoved)
+		s.refuseWill(client, o, w, auth.ErrUserRemoved)
 		done(nil)
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
@@ -36,7 +37,7 @@ func (c *conn) MayReceiveAll(filter string) bool {
 // ReportBlockedShare reports that the client gets nothing more from a shared subscription for now. The fan-out calls it. The
 // problem counts only when it is repeated, since the member may be just moving to another gateway.
 func (c *conn) ReportBlockedShare(name string) {
-	c.report(Problem{Kind: SubscriptionsRefused, Topic: name, isUncertain: true, Reason: "it may not receive the next message of a shared subscription, " +
+	c.report(problem.Problem{Kind: problem.SubscriptionsRefused, Topic: name, Uncertain: true, Reason: "it may not receive the next message of a shared subscription, " +
 		"which waits for a member that is away: give clients with different permissions different group names"})
 }
 

@@ -5,7 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/problem"
 )
 
 // Each message of a shared subscription goes to one client. If the client disconnects without an acknowledgement, the
@@ -55,7 +57,7 @@ func TestSharedMessagesWaitForAMemberThatMayReadThem(t *testing.T) {
 		g.connect(packet.V311, "camera", asUser("eve")).subscribeAll(1, filter)
 		g.connect(packet.V311, "panel", asUser("adam")).publishAcked("adam/job", 1, withPayload([]byte("1")))
 		time.Sleep(time.Minute)
-		g.expectProblem(Problem{Kind: SubscriptionsRefused, Client: "camera", Topic: filter})
+		g.expectProblem(problem.Problem{Kind: problem.SubscriptionsRefused, Client: "camera", Topic: filter})
 		worker, _ = g.resume(packet.V311, "worker", asUser("adam"))
 		worker.expectMessages("adam/job 1")
 	}, func(c *setup) { c.Access = adamMayAll{} })
@@ -63,7 +65,7 @@ func TestSharedMessagesWaitForAMemberThatMayReadThem(t *testing.T) {
 
 type adamMayAll struct{ rules }
 
-func (adamMayAll) Rights(user, _ string) Rights {
+func (adamMayAll) Rights(user, _ string) auth.Rights {
 	if user == "adam" {
 		return nil
 	}
@@ -122,11 +124,11 @@ func TestSharedWhileRulesChange(t *testing.T) {
 // changingRules are access rules. They forbid the second check of a message, and allow all others.
 type changingRules struct{ checks atomic.Int32 }
 
-func (r *changingRules) Rights(string, string) Rights { return r }
-func (r *changingRules) Problem() error               { return nil }
-func (r *changingRules) MayPublish(string) bool       { return true }
-func (r *changingRules) MaySubscribe(string) bool     { return true }
-func (r *changingRules) MayReceive(string) bool       { return r.checks.Add(1) != 2 }
+func (r *changingRules) Rights(string, string) auth.Rights { return r }
+func (r *changingRules) Problem() error                    { return nil }
+func (r *changingRules) MayPublish(string) bool            { return true }
+func (r *changingRules) MaySubscribe(string) bool          { return true }
+func (r *changingRules) MayReceive(string) bool            { return r.checks.Add(1) != 2 }
 
 func (*changingRules) MayReceiveAll(string, ...string) bool { return true }
 func (*changingRules) IsEmpty() bool                        { return false }

@@ -6,6 +6,7 @@ import (
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/problem"
 	"cistern/gossip/metadata"
 	"cistern/segstore/ingest"
 )
@@ -102,7 +103,7 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	case strings.HasPrefix(filter, packet.SharedPrefix) && fanout.FilterOfShared(filter) == "":
 		return packet.TopicFilterInvalid
 	case c.rights != nil && !c.rights.MaySubscribe(topicFilter(filter)):
-		c.report(Problem{Kind: SubscriptionsRefused, Topic: filter, Reason: aclReason + "allow it to receive none of these topics"})
+		c.report(problem.Problem{Kind: problem.SubscriptionsRefused, Topic: filter, Reason: problem.ACLReason + "allow it to receive none of these topics"})
 		return packet.NotAuthorized
 	case c.s.config.Logs == nil:
 		return packet.ImplementationSpecificError
@@ -115,7 +116,7 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	case errors.Is(err, packet.ErrNoMemory): // the shortage is reported
 		return packet.QuotaExceeded
 	case errors.Is(err, fanout.ErrShapes):
-		c.report(Problem{Kind: SubscriptionsRefused, Topic: filter, Reason: err.Error()})
+		c.report(problem.Problem{Kind: problem.SubscriptionsRefused, Topic: filter, Reason: err.Error()})
 		return packet.QuotaExceeded
 	case err != nil:
 		c.s.limiter.Warn("mqtt: can't subscribe", "client", c.client, "filter", displayName(filter), "error", err)

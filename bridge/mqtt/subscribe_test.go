@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -78,7 +79,7 @@ func TestDeliveredProperties(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) {
 			c.Site = "north"
-			c.Routes = []Route{{Filter: "#", Stream: "s", Key: "constant"}}
+			c.Routes = []record.Route{{Filter: "#", Stream: "s", Key: "constant"}}
 		})
 		sub, old, pub := g.connect(packet.V5, "sub"), g.connect(packet.V311, "old"), g.connect(packet.V5, "pub")
 		sub.subscribe("t", 1|8) // retain as published

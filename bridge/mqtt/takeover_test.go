@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -125,5 +126,5 @@ func TestSharedClientIDAtAnotherGatewayIsReported(t *testing.T) {
 		c.expectClosed()
 		c.nc.Close()
 	}
-	g.expectProblem(Problem{Kind: ClientIDShared, Client: "dev"})
+	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "dev"})
 }

@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/await"
 )
 
@@ -82,6 +83,7 @@ func (p *plainAlerts) Write(b []byte) (int, error) {
 	if b[0] == 22 { // a handshake message
 		return p.Conn.Write(b)
 	}
+	const alertUnknownCA = 48 // RFC 8446, section 6.2
 	_, err := p.Conn.Write([]byte{21, 3, 3, 0, 2, 2, alertUnknownCA})
 	return len(b), err
 }
@@ -123,7 +125,7 @@ func TestTLSFailuresAreReported(t *testing.T) {
 			c := g.dial(packet.V5).secure(tc.config)
 			connect := packet.Connect{Version: packet.V5, CleanStart: true, ClientID: []byte("press-7")}
 			_, _ = c.nc.Write(connect.AppendTo(nil)) // fails if the handshake fails
-			g.expectProblem(Problem{Kind: DevicesRefused, Address: "127.0.0.1", Reason: "... " + tc.reason})
+			g.expectProblem(problem.Problem{Kind: problem.DevicesRefused, Address: "127.0.0.1", Reason: "... " + tc.reason})
 			c.nc.Close()
 		})
 	}
@@ -134,7 +136,7 @@ func TestTLSFailuresAreReported(t *testing.T) {
 		if err := c.secure(&tls.Config{}).nc.(*tls.Conn).Handshake(); err == nil {
 			t.Fatal("the client trusts an unknown authority")
 		}
-		g.expectProblem(Problem{Kind: DevicesRefused, Reason: "... it refuses this listener's certificate"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesRefused, Reason: "... it refuses this listener's certificate"})
 		c.nc.Close()
 	})
 	for sent, reason := range map[string]string{
@@ -189,7 +191,7 @@ func TestCertificateProblems(t *testing.T) {
 	for _, tc := range []struct {
 		before time.Duration
 		want   string
-	}{{31 * 24 * time.Hour, ""}, {29 * 24 * time.Hour, CertificateExpires}, {-time.Second, CertificateUnusable}} {
+	}{{31 * 24 * time.Hour, ""}, {29 * 24 * time.Hour, problem.CertificateExpires}, {-time.Second, problem.CertificateUnusable}} {
 		got := ""
 		for _, problem := range g.fileProblems(cert.NotAfter.Add(-tc.before)) {
 			got += problem.Kind
@@ -201,7 +203,7 @@ func TestCertificateProblems(t *testing.T) {
 	if err := os.WriteFile(g.listeners[0].config.CertFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	g.expectProblem(Problem{Kind: FileWrong, Reason: "... stays in force"})
+	g.expectProblem(problem.Problem{Kind: problem.FileWrong, Reason: "... stays in force"})
 }
 
 // A device does not read. The server must be able to close the connection without waiting, since it holds a lock then.

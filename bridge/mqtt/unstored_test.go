@@ -27,7 +27,7 @@ func startFull(t *testing.T, change ...func(*setup)) *fullGateway {
 	g := &fullGateway{}
 	isFull := func(p metadata.PartitionID) bool { return g.isFull.Load() && p.Stream == "mqtt" }
 	g.gateway = start(t, append([]func(*setup){inMemory, func(c *setup) {
-		c.Routes = []Route{{Filter: "local/#", Stream: "local", IsLocal: true, Acks: metadata.AcksAll}, DefaultRoutes()[0]}
+		c.Routes = []record.Route{{Filter: "local/#", Stream: "local", IsLocal: true, Acks: metadata.AcksAll}, DefaultRoutes()[0]}
 		c.IsFull, c.Limits.ResendTime = isFull, 2*time.Second
 	}}, change...)...)
 	g.store.checkRecord = func(p metadata.PartitionID, _ *batch.Record) error {

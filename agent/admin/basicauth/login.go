@@ -13,10 +13,11 @@ import (
 	"net/http"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/netutil/admission"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/retry"
 )
 
@@ -59,10 +60,10 @@ func Open(f Files) (*Guard, error) {
 }
 
 // Problems returns the problems of the files. address names the listener.
-func (g *Guard) Problems(address string, now time.Time) []mqtt.Problem {
-	list := mqtt.CertificateProblems(address, g.certs, now)
+func (g *Guard) Problems(address string, now time.Time) []problem.Problem {
+	list := auth.CertificateProblems(address, g.certs, now)
 	if err := g.users.Problem(); err != nil {
-		list = append(list, mqtt.Problem{Kind: mqtt.FileWrong, Reason: err.Error()})
+		list = append(list, problem.Problem{Kind: problem.FileWrong, Reason: err.Error()})
 	}
 	return list
 }
@@ -93,7 +94,7 @@ func (g *Guard) requireUser(h http.Handler) http.Handler {
 			return
 		}
 		status := http.StatusUnauthorized
-		if errors.Is(err, mqtt.ErrBadCredentials) {
+		if errors.Is(err, auth.ErrBadCredentials) {
 			g.failures.Add(c.From, time.Now())
 		} else if !errors.Is(err, errNoLogin) {
 			status = http.StatusServiceUnavailable // the password could not be checked
@@ -123,11 +124,11 @@ func (g *Guard) checkUser(r *http.Request, c *admission.NetConn) error {
 
 // whileValid returns a context that ends when the password of a user is no longer the given one. Responses such as /tail last
 // for hours, and must not outlive their login.
-func (g *Guard) whileValid(ctx context.Context, user string, account mqtt.Account) (context.Context, context.CancelFunc) {
+func (g *Guard) whileValid(ctx context.Context, user string, account auth.Account) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		defer cancel()
-		for retry.Sleep(ctx, mqtt.LoginInterval) == nil && g.users.Account(user) == account {
+		for retry.Sleep(ctx, auth.LoginInterval) == nil && g.users.Account(user) == account {
 		}
 	}()
 	return ctx, cancel

@@ -27,12 +27,12 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/textfile"
 )
 
-// File implements mqtt.Access with a file of rules.
+// File implements auth.Access with a file of rules.
 type File struct {
 	path  string
 	rules atomic.Pointer[rules]
@@ -44,7 +44,7 @@ type File struct {
 	readErr error  // nil if the file could be read and is valid
 }
 
-var _ mqtt.Access = (*File)(nil)
+var _ auth.Access = (*File)(nil)
 
 // Open reads a file of rules. Until it can be read and is valid, clients may use no topic.
 func Open(path string) *File {
@@ -94,7 +94,7 @@ func (f *File) load(text []byte) error {
 	return err
 }
 
-// Problem implements mqtt.Access.
+// Problem implements auth.Access.
 func (f *File) Problem() error { return f.refresh() }
 
 // Revision returns a number that increases when the rules may have changed.
@@ -105,8 +105,8 @@ func (f *File) Revision() uint64 {
 	return f.loads
 }
 
-// Rights implements mqtt.Access.
-func (f *File) Rights(user, client string) mqtt.Rights {
+// Rights implements auth.Access.
+func (f *File) Rights(user, client string) auth.Rights {
 	_ = f.refresh() // Problem reports the error
 	return &rights{file: f, user: user, client: client}
 }
@@ -129,7 +129,7 @@ func (f *File) RulesOf(user string) (lines []string, hasOwn bool) {
 	return lines, hasOwn
 }
 
-// rights has the rights of one client. It implements mqtt.Rights.
+// rights has the rights of one client. It implements auth.Rights.
 type rights struct {
 	file         *File
 	user, client string

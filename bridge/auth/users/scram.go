@@ -8,7 +8,7 @@ import (
 	"encoding/base64"
 	"strings"
 
-	"cistern/bridge/kafka/broker"
+	"cistern/bridge/auth"
 )
 
 // scramPrefix follows the $7$ hash of a password that has keys for SCRAM-SHA-512. The StoredKey, a $ and the ServerKey of
@@ -35,13 +35,13 @@ func (h hash) scramSalt() (salt []byte, count int) {
 func (h hash) scramText(password string) string {
 	salt, count := h.scramSalt()
 	salted, _ := pbkdf2.Key(sha512.New, password, salt, count, hashBytes) // fails for wrong parameters only
-	stored, server := broker.SCRAMKeysOf(salted)
+	stored, server := auth.SCRAMKeysOf(salted)
 	return scramPrefix + base64.StdEncoding.EncodeToString(stored) + "$" + base64.StdEncoding.EncodeToString(server)
 }
 
 // SCRAM implements broker.Authenticator. If the user is unknown or has no keys for SCRAM, salt and iterations are invented,
 // so that the answer does not show whether the user exists.
-func (v *Verifier) SCRAM(user string) broker.SCRAMKeys {
+func (v *Verifier) SCRAM(user string) auth.SCRAMKeys {
 	v.awaitCaughtUp()
 	h, _ := v.lookup(user)
 	_, text, _ := strings.Cut(h.text, scramPrefix)
@@ -50,11 +50,11 @@ func (v *Verifier) SCRAM(user string) broker.SCRAMKeys {
 	server, _ := decode(serverText)
 	if len(stored) == hashBytes && len(server) == hashBytes {
 		salt, count := h.scramSalt()
-		return broker.SCRAMKeys{Salt: salt, Iterations: count, StoredKey: stored, ServerKey: server}
+		return auth.SCRAMKeys{Salt: salt, Iterations: count, StoredKey: stored, ServerKey: server}
 	}
 	m := hmac.New(sha256.New, v.saltKey())
 	m.Write([]byte(user))
-	return broker.SCRAMKeys{Salt: m.Sum(nil)[:saltBytes], Iterations: iterations}
+	return auth.SCRAMKeys{Salt: m.Sum(nil)[:saltBytes], Iterations: iterations}
 }
 
 // saltKey returns the key for the salts of users without SCRAM. Another key would show which salts are made up, so it is the

@@ -14,8 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/bridge/kafka/broker"
-	"cistern/bridge/mqtt"
+	"cistern/bridge/auth"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/textfile"
 )
@@ -157,7 +156,7 @@ func TestVerifier(t *testing.T) {
 			t.Errorf("right password: %v", err)
 		}
 		for _, wrong := range [][2]string{{"adam", "wrong"}, {"adam", ""}, {"eve", "right"}, {"", ""}} {
-			if err := check(wrong[0], wrong[1]); !errors.Is(err, mqtt.ErrBadCredentials) {
+			if err := check(wrong[0], wrong[1]); !errors.Is(err, auth.ErrBadCredentials) {
 				t.Errorf("%q: got %v, want ErrBadCredentials", wrong, err)
 			}
 		}
@@ -186,7 +185,7 @@ func TestVerifierSeesChanges(t *testing.T) {
 	await.NoError(t, os.Chtimes(path, later, later))
 	v.Directory.(*WatchedFile).watch = textfile.NewWatch(path) // checks the file at once
 	for user, password := range map[string]string{"adam": "old", "eve": "pw"} {
-		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password)); !errors.Is(err, mqtt.ErrBadCredentials) {
+		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password)); !errors.Is(err, auth.ErrBadCredentials) {
 			t.Errorf("%s with %s: got %v, want ErrBadCredentials", user, password, err)
 		}
 	}
@@ -237,7 +236,7 @@ func TestOtherHashes(t *testing.T) {
 		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte("s3cret")); err != nil {
 			t.Errorf("%s: %v", user, err)
 		}
-		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte("s3cre")); !errors.Is(err, mqtt.ErrBadCredentials) {
+		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte("s3cre")); !errors.Is(err, auth.ErrBadCredentials) {
 			t.Errorf("%s with a wrong password: got %v, want ErrBadCredentials", user, err)
 		}
 	}
@@ -255,7 +254,7 @@ func TestMosquittoPasswd(t *testing.T) {
 		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password)); err != nil {
 			t.Errorf("%s: %v", user, err)
 		}
-		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password[1:])); !errors.Is(err, mqtt.ErrBadCredentials) {
+		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password[1:])); !errors.Is(err, auth.ErrBadCredentials) {
 			t.Errorf("%s with a wrong password: got %v, want ErrBadCredentials", user, err)
 		}
 	}
@@ -298,7 +297,7 @@ func TestSCRAMKeys(t *testing.T) {
 		keys := v.SCRAM(user)
 		stored, _ := v.lookup(user)
 		logsIn := func(salted []byte) bool {
-			stored, _ := broker.SCRAMKeysOf(salted)
+			stored, _ := auth.SCRAMKeysOf(salted)
 			return bytes.Equal(stored, keys.StoredKey)
 		}
 		salted, _ := pbkdf2.Key(sha512.New, "secret", keys.Salt, keys.Iterations, sha512.Size)

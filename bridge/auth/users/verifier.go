@@ -11,7 +11,7 @@ import (
 	"net/netip"
 	"sync"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/auth"
 )
 
 // proofsMax is the number of passwords that are remembered.
@@ -25,7 +25,7 @@ type Directory interface {
 	Problem() error
 }
 
-// Verifier checks the passwords of the users in a Directory. It implements mqtt.Authenticator.
+// Verifier checks the passwords of the users in a Directory. It implements auth.Authenticator.
 type Verifier struct {
 	Directory
 	SaltKey []byte // see SCRAM; nil for a random one
@@ -48,32 +48,32 @@ func NewVerifier(d Directory) *Verifier {
 // before the first use.
 func (v *Verifier) OnBusy(f func(isBusy bool)) { v.checks.onBusy = f }
 
-var _ mqtt.Authenticator = (*Verifier)(nil)
+var _ auth.Authenticator = (*Verifier)(nil)
 
 // decoy is checked for unknown users, so that the response time does not show whether one exists.
 var decoy = sync.OnceValue(func() hash { h, _ := newHash("decoy", iterations); return h })
 
 var errBusy = errors.New("too many passwords are waiting to be checked")
 
-// Has implements mqtt.Authenticator.
+// Has implements auth.Authenticator.
 func (v *Verifier) Has(user string) bool {
 	_, known := v.lookup(user)
 	return known
 }
 
-// Account implements mqtt.Accounts.
-func (v *Verifier) Account(user string) mqtt.Account {
+// Account implements auth.Accounts.
+func (v *Verifier) Account(user string) auth.Account {
 	v.awaitCaughtUp()
 	text := v.Get(user)
 	if text == "" || text == Removed {
-		return mqtt.Account{IsRemoved: text == Removed}
+		return auth.Account{IsRemoved: text == Removed}
 	}
-	return mqtt.Account{Password: maphash.String(passwordSeed, text) | 1}
+	return auth.Account{Password: maphash.String(passwordSeed, text) | 1}
 }
 
 var passwordSeed = maphash.MakeSeed()
 
-// Authenticate implements mqtt.Authenticator.
+// Authenticate implements auth.Authenticator.
 func (v *Verifier) Authenticate(ctx context.Context, from netip.Addr, user string, password []byte) error {
 	v.awaitCaughtUp()
 	h, known := v.lookup(user)
@@ -85,7 +85,7 @@ func (v *Verifier) Authenticate(ctx context.Context, from netip.Addr, user strin
 		return err
 	}
 	if !ok || !known {
-		return mqtt.ErrBadCredentials
+		return auth.ErrBadCredentials
 	}
 	return nil
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/auth"
 )
 
 // oneUser is a Directory in which every name has this hash.
@@ -26,7 +26,7 @@ func TestLoginWaitsForMissedChanges(t *testing.T) {
 		synctest.Wait()
 		d.hash = Removed
 		close(caughtUp)
-		if err := <-result; !errors.Is(err, mqtt.ErrBadCredentials) {
+		if err := <-result; !errors.Is(err, auth.ErrBadCredentials) {
 			t.Errorf("got %v, want ErrBadCredentials", err)
 		}
 	})

@@ -12,7 +12,7 @@ import (
 
 	"cistern/bridge/kafka"
 	"cistern/bridge/kafka/group"
-	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/gossip/transport"
@@ -71,7 +71,7 @@ func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, re
 			respond = s.filterCommit(c, r, respond)
 		case *kmsg.JoinGroupRequest:
 			if c.rights() != nil && len(s.visibleStreams(c, s.cfg.Image())) == 0 { // it could only take names from other users
-				s.report(c, mqtt.SubscriptionsRefused, c.Holder.User, "a Kafka client joins a consumer group, and may read no stream")
+				s.report(c, problem.SubscriptionsRefused, c.Holder.User, "a Kafka client joins a consumer group, and may read no stream")
 				respond(group.Refusal(r, kerr.GroupAuthorizationFailed.Code))
 				return
 			}

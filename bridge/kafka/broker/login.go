@@ -17,9 +17,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/kafka"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/netutil/admission"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/transport"
@@ -38,14 +39,14 @@ const (
 
 // Authenticator has the users of the gateway, which are those of MQTT clients.
 type Authenticator interface {
-	mqtt.Authenticator
+	auth.Authenticator
 	// SCRAM returns the keys of a user. An unknown user has a salt and iterations, too.
-	SCRAM(user string) SCRAMKeys
+	SCRAM(user string) auth.SCRAMKeys
 }
 
 // Problems collects the reasons why clients are refused, for the operator.
 type Problems interface {
-	Report(mqtt.Problem)
+	Report(problem.Problem)
 	// Recovered removes the problems of a client that has now logged in.
 	Recovered(client, user, address string)
 }
@@ -53,7 +54,7 @@ type Problems interface {
 // identity is the user of a connection.
 type identity struct {
 	user      string      // "" without a name
-	rights    mqtt.Rights // nil if every client may use every topic
+	rights    auth.Rights // nil if every client may use every topic
 	certified bool        // the name is that in the client's certificate
 }
 
@@ -65,9 +66,9 @@ type login struct {
 	scram     *scramExchange // after the first message of SCRAM
 	isBusy    atomic.Bool    // a message is being checked, or was wrong
 
-	given  mqtt.Login // during the login
+	given  auth.Login // during the login
 	mu     sync.Mutex // guards proofs
-	proofs mqtt.Login // after the login
+	proofs auth.Login // after the login
 }
 
 // opened counts a new connection. It returns nil if its address is refused.
@@ -79,7 +80,7 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 		return func(error) {}
 	}
 	if !s.failures.Allows(c.address(), time.Now()) {
-		s.report(c, mqtt.DevicesLimited, "", fmt.Sprintf("more than %d logins of Kafka clients a second fail", failureRate))
+		s.report(c, problem.DevicesLimited, "", fmt.Sprintf("more than %d logins of Kafka clients a second fail", failureRate))
 		return nil
 	}
 	slot := s.table.Add(c.address(), conn.End)
@@ -112,7 +113,7 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 func (s *Server) reportUnsupported(c *client, err *kafka.UnsupportedError) {
 	s.count.refused.Inc()
 	if s.cfg.Problems != nil {
-		s.cfg.Problems.Report(mqtt.Problem{Kind: mqtt.KafkaRequestRefused, Client: c.ClientID(), User: s.holderOf(c).User, Address: c.address().String(), Reason: err.Error()})
+		s.cfg.Problems.Report(problem.Problem{Kind: problem.KafkaRequestRefused, Client: c.ClientID(), User: s.holderOf(c).User, Address: c.address().String(), Reason: err.Error()})
 	}
 }
 
@@ -125,10 +126,10 @@ func (s *Server) reportStranger(c *client, err error) {
 	case errors.Is(err, kafka.ErrProtocol):
 		reason = "it does not speak Kafka"
 	case s.certs != nil && err != nil && !errors.Is(err, net.ErrClosed):
-		reason = mqtt.HandshakeProblem(err, s.certs)
+		reason = auth.HandshakeProblem(err, s.certs)
 	}
 	if reason != "" {
-		s.report(c, mqtt.DevicesRefused, "", "at the port for Kafka clients: "+reason)
+		s.report(c, problem.DevicesRefused, "", "at the port for Kafka clients: "+reason)
 	}
 }
 
@@ -151,7 +152,7 @@ func (s *Server) admit(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key
 		return nil
 	}
 	s.failures.Add(c.address(), time.Now())
-	s.report(c, mqtt.DevicesRefused, "", "a Kafka client does not log in, and this listener needs a user (security.protocol=SASL_PLAINTEXT, or SASL_SSL with TLS)")
+	s.report(c, problem.DevicesRefused, "", "a Kafka client does not log in, and this listener needs a user (security.protocol=SASL_PLAINTEXT, or SASL_SSL with TLS)")
 	return fmt.Errorf("%w: %s before the login", kafka.ErrProtocol, key.Name())
 }
 
@@ -161,13 +162,13 @@ func (s *Server) identify(c *client) error {
 		state := encrypted.ConnectionState()
 		user, err := s.cfg.Listener.User(&state)
 		if err != nil {
-			s.report(c, mqtt.DevicesRefused, "", err.Error())
+			s.report(c, problem.DevicesRefused, "", err.Error())
 			return err
 		}
 		c.login.given.Peer.Chain = state.PeerCertificates
 		c.login.given.UseCertificate(user)
 		if err := c.login.accept(s.cfg.Accounts); err != nil {
-			s.report(c, mqtt.DevicesRefused, user, "a Kafka client: "+err.Error())
+			s.report(c, problem.DevicesRefused, user, "a Kafka client: "+err.Error())
 			return err
 		}
 		if user != "" {
@@ -198,7 +199,7 @@ func (s *Server) logIn(c *client, user string, certified bool) {
 }
 
 // accept makes the proofs that the client has given so far its login. It returns an error if they are no longer valid.
-func (l *login) accept(accounts mqtt.Accounts) error {
+func (l *login) accept(accounts auth.Accounts) error {
 	l.mu.Lock()
 	l.proofs = l.given
 	l.mu.Unlock()
@@ -206,7 +207,7 @@ func (l *login) accept(accounts mqtt.Accounts) error {
 }
 
 // checkValid returns an error if the user, the password or the certificate is no longer valid.
-func (l *login) checkValid(accounts mqtt.Accounts) error {
+func (l *login) checkValid(accounts auth.Accounts) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.proofs.Check(accounts)
@@ -214,7 +215,7 @@ func (l *login) checkValid(accounts mqtt.Accounts) error {
 
 // watchLogins ends connections whose login is no longer valid, until ctx ends.
 func (s *Server) watchLogins(ctx context.Context) {
-	tick := retry.NewTicker(mqtt.LoginInterval)
+	tick := retry.NewTicker(auth.LoginInterval)
 	defer tick.Stop()
 	for retry.Await(ctx, tick.C) == nil {
 		for key := range s.logins.Range {
@@ -225,7 +226,7 @@ func (s *Server) watchLogins(ctx context.Context) {
 			}
 			if err := c.login.checkValid(s.cfg.Accounts); err != nil {
 				s.logins.Delete(c)
-				s.report(c, mqtt.AccessEnded, who.user, "a Kafka client is disconnected, since "+err.Error())
+				s.report(c, problem.AccessEnded, who.user, "a Kafka client is disconnected, since "+err.Error())
 				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "why", err)
 				c.End()
 			}
@@ -249,7 +250,7 @@ func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHands
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 	case !slices.Contains(s.mechanisms(), req.Mechanism):
 		resp.ErrorCode, resp.SupportedMechanisms = kerr.UnsupportedSaslMechanism.Code, s.mechanisms()
-		s.report(c, mqtt.DevicesRefused, "", fmt.Sprintf("a Kafka client wants the SASL mechanism %.20q; it can use %s", req.Mechanism, strings.Join(s.mechanisms(), " or ")))
+		s.report(c, problem.DevicesRefused, "", fmt.Sprintf("a Kafka client wants the SASL mechanism %.20q; it can use %s", req.Mechanism, strings.Join(s.mechanisms(), " or ")))
 	default:
 		resp.SupportedMechanisms = s.mechanisms()
 		c.login.mechanism = req.Mechanism
@@ -317,8 +318,8 @@ func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (a
 		return answer, isDone, err
 	}
 	s.failures.Add(c.address(), time.Now())
-	s.report(c, mqtt.DevicesRefused, user, "a Kafka client: "+err.Error()+reason)
-	if errors.Is(err, mqtt.ErrBadCredentials) {
+	s.report(c, problem.DevicesRefused, user, "a Kafka client: "+err.Error()+reason)
+	if errors.Is(err, auth.ErrBadCredentials) {
 		err = errBadLogin // without the name of the password file
 	}
 	return nil, false, err
@@ -331,17 +332,17 @@ func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (use
 		return "", errors.New("malformed message of SASL PLAIN")
 	}
 	user = string(fields[1])
-	var auth mqtt.Authenticator
+	var authenticator auth.Authenticator
 	if s.cfg.Auth != nil {
-		auth = s.cfg.Auth
+		authenticator = s.cfg.Auth
 	} else if s.cfg.LateAuth != nil {
-		auth = s.cfg.LateAuth()
+		authenticator = s.cfg.LateAuth()
 	}
-	if auth == nil {
+	if authenticator == nil {
 		return user, nil
 	}
 	c.login.given.UsePassword(s.cfg.Accounts, user)
-	return user, auth.Authenticate(ctx, c.address(), user, fields[2])
+	return user, authenticator.Authenticate(ctx, c.address(), user, fields[2])
 }
 
 // exchange answers a message of SCRAM.
@@ -349,7 +350,7 @@ func (s *Server) exchange(c *client, message []byte) (answer []byte, isDone bool
 	l := &c.login
 	if l.scram == nil {
 		l.scram = &scramExchange{}
-		answer, err = l.scram.first(message, func(user string) SCRAMKeys {
+		answer, err = l.scram.first(message, func(user string) auth.SCRAMKeys {
 			l.given.UsePassword(s.cfg.Accounts, user)
 			return s.cfg.Auth.SCRAM(user)
 		})
@@ -363,25 +364,25 @@ func (s *Server) exchange(c *client, message []byte) (answer []byte, isDone bool
 }
 
 // Warnings returns the problems of the listener's certificate.
-func (s *Server) Warnings() []mqtt.Problem {
+func (s *Server) Warnings() []problem.Problem {
 	if s.certs == nil {
 		return nil
 	}
-	return mqtt.CertificateProblems(s.cfg.Listener.Address, s.certs, time.Now())
+	return auth.CertificateProblems(s.cfg.Listener.Address, s.certs, time.Now())
 }
 
 // report counts a refused client, and reports it to the operator.
 func (s *Server) report(c *client, kind, user, reason string) {
 	s.count.refused.Inc()
 	if s.cfg.Problems != nil {
-		s.cfg.Problems.Report(mqtt.Problem{Kind: kind, User: user, Address: c.address().String(), Reason: reason})
+		s.cfg.Problems.Report(problem.Problem{Kind: kind, User: user, Address: c.address().String(), Reason: reason})
 	}
 }
 
 // reportShortage is the share.Limit.Report of all limits of the server.
 func (s *Server) reportShortage(shortage quota.Shortage) {
 	if s.cfg.Problems != nil {
-		s.cfg.Problems.Report(mqtt.ShareProblem(shortage))
+		s.cfg.Problems.Report(problem.ShareProblem(shortage))
 	}
 }
 

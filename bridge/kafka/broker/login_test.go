@@ -26,9 +26,11 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/certs/certstest"
-	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
@@ -39,7 +41,7 @@ type passwords map[string]string
 
 func (p passwords) Authenticate(_ context.Context, _ netip.Addr, user string, password []byte) error {
 	if want, ok := p[user]; !ok || want != string(password) {
-		return mqtt.ErrBadCredentials
+		return auth.ErrBadCredentials
 	}
 	return nil
 }
@@ -47,11 +49,11 @@ func (p passwords) Authenticate(_ context.Context, _ netip.Addr, user string, pa
 func (p passwords) Has(user string) bool { return p[user] != "" }
 func (passwords) Problem() error         { return nil }
 
-func (p passwords) SCRAM(user string) SCRAMKeys {
-	keys := SCRAMKeys{Salt: []byte("salt of " + user), Iterations: 4096}
+func (p passwords) SCRAM(user string) auth.SCRAMKeys {
+	keys := auth.SCRAMKeys{Salt: []byte("salt of " + user), Iterations: 4096}
 	if p.Has(user) {
 		salted, _ := pbkdf2.Key(sha512.New, p[user], keys.Salt, keys.Iterations, sha512.Size)
-		keys.StoredKey, keys.ServerKey = SCRAMKeysOf(salted)
+		keys.StoredKey, keys.ServerKey = auth.SCRAMKeysOf(salted)
 	}
 	return keys
 }
@@ -59,10 +61,10 @@ func (p passwords) SCRAM(user string) SCRAMKeys {
 // problems collects what operators see.
 type problems struct {
 	mu  sync.Mutex
-	all []mqtt.Problem
+	all []problem.Problem
 }
 
-func (p *problems) Report(t mqtt.Problem) {
+func (p *problems) Report(t problem.Problem) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.all = append(p.all, t)
@@ -73,7 +75,7 @@ func (*problems) Recovered(string, string, string) {}
 func (p *problems) has(kind string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.ContainsFunc(p.all, func(t mqtt.Problem) bool { return t.Kind == kind })
+	return slices.ContainsFunc(p.all, func(t problem.Problem) bool { return t.Kind == kind })
 }
 
 // serve starts a server with two streams.
@@ -139,7 +141,7 @@ func TestLogin(t *testing.T) {
 			}
 		})
 	}
-	if !seen.has(mqtt.DevicesRefused) {
+	if !seen.has(problem.DevicesRefused) {
 		t.Error("the operator does not see the refused clients")
 	}
 }
@@ -155,9 +157,9 @@ func TestSCRAMNonce(t *testing.T) {
 			t.Fatal(err)
 		}
 		text := "c=biws,r=" + strings.Replace(nonce, "%s", s.nonce, 1)
-		proof := hmacSHA512(salted, "Client Key")
+		proof := auth.HMACSHA512(salted, "Client Key")
 		storedKey := sha512.Sum512(proof)
-		subtle.XORBytes(proof, proof, hmacSHA512(storedKey[:], "n=adam,r=mine,"+string(first)+","+text))
+		subtle.XORBytes(proof, proof, auth.HMACSHA512(storedKey[:], "n=adam,r=mine,"+string(first)+","+text))
 		_, ok, err := s.final([]byte(text + ",p=" + base64.StdEncoding.EncodeToString(proof)))
 		if ok != want || (err == nil) != want {
 			t.Errorf("nonce %q: got %v, %v; want %v", nonce, ok, err, want)
@@ -199,7 +201,7 @@ func TestLoginWithCertificate(t *testing.T) {
 // ownStream are access rules: each user may use the topics below its name.
 type ownStream struct{ user string }
 
-func (ownStream) Rights(user, _ string) mqtt.Rights { return ownStream{user} }
+func (ownStream) Rights(user, _ string) auth.Rights { return ownStream{user} }
 func (ownStream) Problem() error                    { return nil }
 func (o ownStream) MayPublish(topic string) bool    { return o.MayPublishAll(topic) }
 func (o ownStream) MayReceive(topic string) bool    { return o.MayPublishAll(topic) }
@@ -210,8 +212,8 @@ func (o ownStream) MayPublishAll(filter string) bool {
 }
 func (o ownStream) MayReceiveAll(filter string, _ ...string) bool { return o.MayPublishAll(filter) }
 
-func streamRoutes() []mqtt.Route {
-	return []mqtt.Route{{Filter: "plant/#", Stream: "plant"}, {Filter: "#", Stream: "secret"}}
+func streamRoutes() []record.Route {
+	return []record.Route{{Filter: "plant/#", Stream: "plant"}, {Filter: "#", Stream: "secret"}}
 }
 
 // Clients see the streams that they may read, and their producers. Only users who may publish everything create some.
@@ -240,7 +242,7 @@ func TestRights(t *testing.T) {
 }
 
 // allButSecret has the right to all topics but secret/#.
-type allButSecret struct{ mqtt.Rights }
+type allButSecret struct{ auth.Rights }
 
 func (allButSecret) MayReceiveAll(_ string, except ...string) bool {
 	return slices.Contains(except, "secret/#")
@@ -248,18 +250,18 @@ func (allButSecret) MayReceiveAll(_ string, except ...string) bool {
 
 // A reader of a stream needs no permission for the topics that an earlier route takes.
 func TestRightsBehindEarlierRoute(t *testing.T) {
-	secret, rest := mqtt.Route{Filter: "secret/#", Stream: "secret"}, mqtt.Route{Filter: "#", Stream: "rest"}
-	if !mayReceiveRouted(allButSecret{}, []mqtt.Route{secret, rest}, "rest") {
+	secret, rest := record.Route{Filter: "secret/#", Stream: "secret"}, record.Route{Filter: "#", Stream: "rest"}
+	if !mayReceiveRouted(allButSecret{}, []record.Route{secret, rest}, "rest") {
 		t.Error("the user may not read a stream without secret topics")
 	}
-	if mayReceiveRouted(allButSecret{}, []mqtt.Route{rest, secret}, "rest") {
+	if mayReceiveRouted(allButSecret{}, []record.Route{rest, secret}, "rest") {
 		t.Error("the user may read a stream with secret topics")
 	}
 }
 
 // An order may have any topic, whatever the routes are.
 func TestRightsToOrders(t *testing.T) {
-	routes := []mqtt.Route{{Filter: "secret/#", Stream: "secret"}, {Filter: "#", Stream: metadata.OrdersStream}}
+	routes := []record.Route{{Filter: "secret/#", Stream: "secret"}, {Filter: "#", Stream: metadata.OrdersStream}}
 	if mayReceiveRouted(allButSecret{}, routes, metadata.OrdersStream) {
 		t.Error("a user without the right to secret/# may read the orders")
 	}
@@ -360,7 +362,7 @@ func TestStrangers(t *testing.T) {
 		if _, err := r.Write([]byte(c.message)); err != nil {
 			t.Fatal(err)
 		}
-		await.True(t, func() bool { return seen.has(mqtt.DevicesRefused) }, "a report")
+		await.True(t, func() bool { return seen.has(problem.DevicesRefused) }, "a report")
 		if got := seen.all[0].Reason; !strings.Contains(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
@@ -411,7 +413,7 @@ func TestFloods(t *testing.T) {
 	for range 2 * strangersMax {
 		dialRaw(t, address)
 	}
-	await.True(t, func() bool { return seen.has(mqtt.ShareUsedUp) }, "the limit to be reached")
+	await.True(t, func() bool { return seen.has(problem.ShareUsedUp) }, "the limit to be reached")
 	from := func(ip string) kgo.Opt {
 		return kgo.Dialer((&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(ip)}}).DialContext)
 	}

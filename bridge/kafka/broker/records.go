@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"cistern/bridge/kafka"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
@@ -33,10 +32,10 @@ type publisher interface {
 // batchCheck checks the batches of one Produce request.
 type batchCheck struct {
 	version int16
-	rights  publisher    // nil: it may publish to every topic
-	routes  []mqtt.Route // nil without rights
-	user    string       // "" without one
-	site    string       // Config.Site
+	rights  publisher      // nil: it may publish to every topic
+	routes  []record.Route // nil without rights
+	user    string         // "" without one
+	site    string         // Config.Site
 
 	allowed string      // the last topic that rights have allowed
 	routed  routedTopic // the last one that checkStream has allowed
@@ -166,7 +165,7 @@ func (c *batchCheck) checkStream(stream string, topic []byte) error {
 		return nil
 	}
 	name := string(topic)
-	i := slices.IndexFunc(c.routes, func(r mqtt.Route) bool { return packet.Match(r.Filter, name) })
+	i := slices.IndexFunc(c.routes, func(r record.Route) bool { return packet.Match(r.Filter, name) })
 	isRouted := i >= 0 && c.routes[i].Stream == stream
 	if !isRouted && !c.rights.MayPublish(stream) {
 		return refuse(kerr.TopicAuthorizationFailed, "no route sends %.200q to the stream %q: write to the stream of its route, or allow the user `topic write %s` in acl_file", name, stream, stream)

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -70,7 +70,7 @@ func TestInvalidBatches(t *testing.T) {
 		return makeBatch(t, metadata.CodecNone, numbered, newRecord("k", "1"), newRecord("k", "2"), newRecord("k", "3"))
 	}
 	one := func(r *batch.Record) []byte { return makeBatch(t, metadata.CodecNone, batch.NoProducer, r) }
-	routes := []mqtt.Route{{Filter: "press/camera", Stream: "pictures"}, {Filter: "press/#", Stream: "orders"}, {Filter: "t", Stream: "orders"}, {Filter: "#", Stream: "mqtt"}}
+	routes := []record.Route{{Filter: "press/camera", Stream: "pictures"}, {Filter: "press/#", Stream: "orders"}, {Filter: "t", Stream: "orders"}, {Filter: "#", Stream: "mqtt"}}
 	for _, c := range []struct {
 		name    string
 		version int16 // of the request; 0: 9

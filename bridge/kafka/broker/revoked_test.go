@@ -12,9 +12,11 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/certs/certstest"
-	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
@@ -24,9 +26,9 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 	t.Parallel()
 	var accounts sync.Map
 	a, seen := certstest.New(t, "authority"), &problems{}
-	c := Config{Auth: passwords{"plain": "x", "scram": "x", "other": "x"}, Problems: seen, Accounts: func(user string) mqtt.Account {
-		account, _ := accounts.LoadOrStore(user, mqtt.Account{Password: 1})
-		return account.(mqtt.Account)
+	c := Config{Auth: passwords{"plain": "x", "scram": "x", "other": "x"}, Problems: seen, Accounts: func(user string) auth.Account {
+		account, _ := accounts.LoadOrStore(user, auth.Account{Password: 1})
+		return account.(auth.Account)
 	}}
 	c.Listener.Server = certs.Server{CAFile: a.File, CRLFile: a.Revoke(), ClientCertificate: certs.Optional}
 	c.Listener.CertFile, c.Listener.KeyFile = a.Issue("gateway")
@@ -50,14 +52,14 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 		}
 	}
 	a.Revoke(revoked)
-	accounts.Store("removed", mqtt.Account{IsRemoved: true})
-	accounts.Store("plain", mqtt.Account{})
-	accounts.Store("scram", mqtt.Account{Password: 2})
+	accounts.Store("removed", auth.Account{IsRemoved: true})
+	accounts.Store("plain", auth.Account{})
+	accounts.Store("scram", auth.Account{Password: 2})
 	await.True(t, func() bool { return s.Clients() == 1 }, "the end of all connections but one")
 	if _, err := topics(t, address, with(removed)); err == nil {
 		t.Error("the certificate of a removed user is accepted")
 	}
-	if !seen.has(mqtt.AccessEnded) {
+	if !seen.has(problem.AccessEnded) {
 		t.Error("the operator does not see the ended connections")
 	}
 }
@@ -74,7 +76,7 @@ func (r lostRight) MayReceiveAll(string, ...string) bool { return r.checks.Add(1
 func TestWaitingFetchLosesRight(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
-	s.cfg.Routes = func() []mqtt.Route { return nil }
+	s.cfg.Routes = func() []record.Route { return nil }
 	c := &client{}
 	c.login.who.Store(&identity{rights: lostRight{checks: new(atomic.Int32)}})
 	f := &fetch{server: s.Server, client: c, bytesMin: 1, bytesMax: 1 << 20}

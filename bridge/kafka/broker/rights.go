@@ -8,7 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/auth"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
@@ -26,7 +27,7 @@ const (
 )
 
 // rights returns the rights of the client's user, or nil if it may use every topic.
-func (c *client) rights() mqtt.Rights { return c.login.who.Load().rights }
+func (c *client) rights() auth.Rights { return c.login.who.Load().rights }
 
 // mayCreate reports whether the client may create streams.
 func (s *Server) mayCreate(c *client) bool {
@@ -38,7 +39,7 @@ func (s *Server) mayCreate(c *client) bool {
 type readable struct {
 	mu      sync.Mutex
 	since   time.Time
-	rights  mqtt.Rights
+	rights  auth.Rights
 	streams map[string]bool
 }
 
@@ -69,7 +70,7 @@ func (s *Server) mayRead(c *client, stream string) bool {
 }
 
 // mayReceiveRouted reports whether rights include each topic that the routes send to a stream.
-func mayReceiveRouted(rights mqtt.Rights, routes []mqtt.Route, stream string) bool {
+func mayReceiveRouted(rights auth.Rights, routes []record.Route, stream string) bool {
 	if metadata.IsOfDownlink(stream) { // their records may be about any topic
 		return rights.MayReceiveAll("#")
 	}

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha512"
 	"crypto/subtle"
@@ -9,22 +8,11 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"cistern/bridge/auth"
 )
 
 var errSCRAM = errors.New("malformed SCRAM message")
-
-// SCRAMKeys are the values with which a server checks logins by SCRAM-SHA-512. They are not enough to log in.
-type SCRAMKeys struct {
-	Salt                 []byte
-	Iterations           int
-	StoredKey, ServerKey []byte // nil if the user does not exist, or can't log in by SCRAM
-}
-
-// SCRAMKeysOf returns the keys for a SaltedPassword.
-func SCRAMKeysOf(salted []byte) (storedKey, serverKey []byte) {
-	stored := sha512.Sum512(hmacSHA512(salted, "Client Key"))
-	return stored[:], hmacSHA512(salted, "Server Key")
-}
 
 // scramExchange is the server's side of a login by SCRAM-SHA-512 (RFC 5802), without channel binding:
 //
@@ -35,11 +23,11 @@ type scramExchange struct {
 	header   string // GS2 header of the first message
 	nonce    string // of client and server
 	messages string // the first messages of client and server
-	keys     SCRAMKeys
+	keys     auth.SCRAMKeys
 }
 
 // first reads the client's first message, and returns the answer. keysOf returns the keys of a user.
-func (s *scramExchange) first(message []byte, keysOf func(user string) SCRAMKeys) ([]byte, error) {
+func (s *scramExchange) first(message []byte, keysOf func(user string) auth.SCRAMKeys) ([]byte, error) {
 	parts := strings.SplitN(string(message), ",", 3) // channel binding, authorization identity, the rest
 	if len(parts) < 3 || parts[0] != "n" && parts[0] != "y" {
 		return nil, errSCRAM
@@ -75,17 +63,11 @@ func (s *scramExchange) final(message []byte) (answer []byte, ok bool, err error
 		return nil, false, nil
 	}
 	signed := s.messages + "," + text
-	subtle.XORBytes(proof, proof, hmacSHA512(s.keys.StoredKey, signed)) // a right proof becomes the ClientKey
+	subtle.XORBytes(proof, proof, auth.HMACSHA512(s.keys.StoredKey, signed)) // a right proof becomes the ClientKey
 	storedKey := sha512.Sum512(proof)
 	if subtle.ConstantTimeCompare(storedKey[:], s.keys.StoredKey) != 1 {
 		return nil, false, nil
 	}
-	signature := hmacSHA512(s.keys.ServerKey, signed)
+	signature := auth.HMACSHA512(s.keys.ServerKey, signed)
 	return []byte("v=" + base64.StdEncoding.EncodeToString(signature)), true, nil
-}
-
-func hmacSHA512(key []byte, message string) []byte {
-	m := hmac.New(sha512.New, key)
-	m.Write([]byte(message))
-	return m.Sum(nil)
 }

@@ -13,12 +13,13 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/kafka"
 	"cistern/bridge/kafka/group"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/netutil/admission"
+	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
@@ -70,10 +71,10 @@ type Config struct {
 
 	// Users and access rules, which are those of MQTT clients.
 	Auth     Authenticator             // nil without users
-	LateAuth func() mqtt.Authenticator // see mqtt.Config.LateAuth
-	Accounts mqtt.Accounts             // also of users with a certificate, which need no Auth
-	Access   mqtt.Access               // nil if every client may use every topic
-	Routes   func() []mqtt.Route       // from MQTT topics to streams; only used with Access
+	LateAuth func() auth.Authenticator // see mqtt.Config.LateAuth
+	Accounts auth.Accounts             // also of users with a certificate, which need no Auth
+	Access   auth.Access               // nil if every client may use every topic
+	Routes   func() []record.Route     // from MQTT topics to streams; only used with Access
 	Problems Problems                  // may be nil
 
 	Metrics *metrics.Set // nil for a new set

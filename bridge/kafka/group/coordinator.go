@@ -11,7 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/auth"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
@@ -29,7 +30,7 @@ type Table interface {
 
 // Users has the users of the gateway. *users.Verifier implements it.
 type Users interface {
-	Account(user string) mqtt.Account
+	Account(user string) auth.Account
 	Problem() error // not nil if some users can't be read
 }
 
@@ -43,7 +44,7 @@ type Config struct {
 	// may read everything.
 	MayReadMore func(user, other string) bool
 
-	Report func(mqtt.Problem) // to the operator; must not block, and may be nil
+	Report func(problem.Problem) // to the operator; must not block, and may be nil
 }
 
 // Coordinator answers the requests of consumer groups, if this gateway leads the table.
@@ -51,7 +52,7 @@ type Coordinator struct {
 	table       Table
 	users       Users
 	mayReadMore func(user, other string) bool
-	report      func(mqtt.Problem)
+	report      func(problem.Problem)
 	log         *slog.Logger
 	limiter     *retry.LogLimiter // of warnings that clients can cause
 
@@ -79,13 +80,13 @@ const notLeading = -1
 func New(cfg Config) *Coordinator {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Report == nil {
-		cfg.Report = func(mqtt.Problem) {}
+		cfg.Report = func(problem.Problem) {}
 	}
 	if cfg.MayReadMore == nil {
 		cfg.MayReadMore = func(string, string) bool { return false }
 	}
 	return &Coordinator{table: cfg.Table, users: cfg.Users, mayReadMore: cfg.MayReadMore,
-		report: cfg.Report, limits: newLimits(func(s quota.Shortage) { cfg.Report(mqtt.ShareProblem(s)) }),
+		report: cfg.Report, limits: newLimits(func(s quota.Shortage) { cfg.Report(problem.ShareProblem(s)) }),
 		log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
 		wake: make(chan struct{}, 1), queued: make(chan struct{}, 1)}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/quota"
 	"cistern/segstore/table"
 )
@@ -82,7 +82,7 @@ func (c *Coordinator) claim(from Client, name string) owner {
 		return o
 	}
 	if plain := nameOf(name); plain != name && o == (owner{}) {
-		c.report(mqtt.Problem{Kind: mqtt.SubscriptionsRefused, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
+		c.report(problem.Problem{Kind: problem.SubscriptionsRefused, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
 			"the consumer group %.64q belongs to the user %.64q, so this user got a separate group with that name: give one of them another group.id",
 			plain, c.ownerOf(plain).Holder.User)})
 	}
@@ -132,7 +132,7 @@ func (c *Coordinator) authorize(from Client, name string, hasRight bool) bool {
 	if c.mayUse(from, name, hasRight) {
 		return true
 	}
-	c.report(mqtt.Problem{Kind: mqtt.SubscriptionsRefused, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
+	c.report(problem.Problem{Kind: problem.SubscriptionsRefused, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
 		"the consumer group %.64q belongs to the user %.64q: use another group.id, or delete the group as that user", nameOf(name), c.ownerOf(name).Holder.User)})
 	return false
 }

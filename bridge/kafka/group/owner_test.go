@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"cistern/bridge/mqtt"
+	"cistern/bridge/auth"
 	"cistern/gossip/base/quota"
 	"cistern/segstore/table"
 )
@@ -19,11 +19,11 @@ import (
 type testUsers struct{ accounts sync.Map }
 
 func (*testUsers) Problem() error { return nil }
-func (u *testUsers) Account(user string) mqtt.Account {
+func (u *testUsers) Account(user string) auth.Account {
 	if a, ok := u.accounts.Load(user); ok {
-		return a.(mqtt.Account)
+		return a.(auth.Account)
 	}
-	return mqtt.Account{Password: 1}
+	return auth.Account{Password: 1}
 }
 
 // as returns a consumer of a user, whose session does not end during a test.
@@ -170,7 +170,7 @@ func TestOwnerChanges(t *testing.T) {
 		"offset deleted": func(_ *testSite, m *consumer) int16 { return m.store(1) | m.deleteOffset() },
 		"member left":    func(_ *testSite, m *consumer) int16 { return m.join() | m.sync() | m.leave() },
 		"user removed": func(s *testSite, m *consumer) int16 {
-			defer s.users.accounts.Store("former", mqtt.Account{})
+			defer s.users.accounts.Store("former", auth.Account{})
 			return m.store(1)
 		},
 		"no user": func(_ *testSite, m *consumer) int16 {
@@ -201,11 +201,11 @@ func TestOwnerChanges(t *testing.T) {
 // A user with a certificate is not in the list of users. It keeps its group until the operator removes it.
 func TestOwnerWithCertificate(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
-		s.users.accounts.Store("certified", mqtt.Account{})
+		s.users.accounts.Store("certified", auth.Account{})
 		m := as(t, s.coordinator(), "certified", "g")
 		want(t, m.store(7), nil, "commit")
 		wantNoAccess(t, m, "with a certificate")
-		s.users.accounts.Store("certified", mqtt.Account{IsRemoved: true})
+		s.users.accounts.Store("certified", auth.Account{IsRemoved: true})
 		want(t, as(t, m.c, "next", "g").store(8), nil, "commit of another user after the removal")
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"cistern/agent/fleet"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
 )
 
 // plant invents the state of one site with three gateways, or of many sites at the centre.
@@ -162,7 +163,7 @@ func (p *plant) Devices(filter string) *api.DeviceList {
 				return
 			}
 		}
-	}, []mqtt.Problem{{Kind: mqtt.DevicesRefused, Client: "valve-3", User: "valve-3", Address: "10.0.0.217", Reason: "wrong password", Count: 12, Last: now.Add(-20 * time.Second)}}, filter)
+	}, []problem.Problem{{Kind: problem.DevicesRefused, Client: "valve-3", User: "valve-3", Address: "10.0.0.217", Reason: "wrong password", Count: 12, Last: now.Add(-20 * time.Second)}}, filter)
 }
 
 // Tail implements status.Gatherer.

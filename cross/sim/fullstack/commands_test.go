@@ -114,7 +114,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 		return table.New(c)
 	}
 	ledger, sessions := openTable(table.Config{Name: downlink.TableName, BytesMax: downlink.TableBytes}), openTable(table.Config{Name: sessionsTable, Choose: session.Choose})
-	router, err := mqtt.NewRouter([]mqtt.Route{{Filter: "#", Stream: controlStream, Acks: metadata.AcksAll, IsLocal: true}, {Filter: "#", Stream: metadata.OrdersStream}},
+	router, err := mqtt.NewRouter([]record.Route{{Filter: "#", Stream: controlStream, Acks: metadata.AcksAll, IsLocal: true}, {Filter: "#", Stream: metadata.OrdersStream}},
 		func(stream string) int32 { return map[string]int32{controlStream: 2, metadata.OrdersStream: 1}[stream] }, "site", nil)
 	p.must(err)
 	c := downlink.Config{

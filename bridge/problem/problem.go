@@ -1,0 +1,56 @@
+// Package problem describes why clients can't connect, or why their requests are rejected. The MQTT server, the Kafka
+// server and the admin API report problems in this form, and the gateway's status shows them as warnings.
+package problem
+
+import (
+	"strings"
+	"time"
+
+	"cistern/gossip/base/quota"
+)
+
+// Problem is a reason why a device can't connect, or why its messages are not stored. Client, User and Address are empty if
+// they are unknown, or if the entry is for several devices.
+type Problem struct {
+	Kind    string    `json:"kind"`
+	Client  string    `json:"client_id,omitempty"`
+	User    string    `json:"user,omitempty"`
+	Address string    `json:"address,omitempty"`
+	Topic   string    `json:"topic,omitempty"` // of the last refused message
+	Reason  string    `json:"reason"`
+	Count   int64     `json:"count,omitempty"`
+	First   time.Time `json:"first,omitzero"`
+	Last    time.Time `json:"last,omitzero"`
+
+	Limit     string `json:"-"` // of a ShareUsedUp: each limit has its own entry
+	Uncertain bool   `json:"-"` // a lost network or a start of the server may be the cause, so the problem is listed only after repetitions
+}
+
+// The kinds of Problem. Each is the code of a warning.
+const (
+	DevicesRefused  = "DEVICES_REFUSED"
+	AccessEnded     = "ACCESS_ENDED"
+	DevicesLimited  = "DEVICES_LIMITED"
+	ShareUsedUp     = "SHARE_USED_UP"
+	ClientIDShared  = "CLIENT_ID_SHARED"
+	MessagesRefused = "MESSAGES_REFUSED"
+
+	SubscriptionsRefused = "SUBSCRIPTIONS_REFUSED"
+	BridgeLoop           = "BRIDGE_LOOP"
+	KafkaRequestRefused  = "KAFKA_REQUEST_REFUSED"
+
+	FileWrong           = "FILE_WRONG"           // the access rules or a certificate can't be used, or only in part
+	CertificateExpires  = "CERTIFICATE_EXPIRES"  // it expires soon
+	CertificateUnusable = "CERTIFICATE_UNUSABLE" // a listener has no certificate, or an expired one
+)
+
+// ACLReason begins the reason of each problem that an ACL has caused.
+const ACLReason = "the access rules "
+
+// IsDenial reports whether an ACL has denied the message or subscription.
+func (p *Problem) IsDenial() bool { return strings.Contains(p.Reason, ACLReason) }
+
+// ShareProblem returns the problem of a holder that has given way.
+func ShareProblem(s quota.Shortage) Problem {
+	return Problem{Kind: ShareUsedUp, User: s.Holder.User, Address: s.Holder.Address, Reason: s.String(), Limit: s.Thing}
+}
