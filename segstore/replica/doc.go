@@ -40,23 +40,21 @@
 // The parts:
 //
 //   - [Partition] is the protocol, without goroutine, clock, socket or file. The
-//     simulator in cross/sim runs the same code. watermark.go has the commit rule;
-//     leader.go, isr.go and follower.go have the roles.
+//     simulator in cross/sim runs the same code. All of it is in protocol.go,
+//     which reads top to bottom. Start there.
 //   - [Producers] detects batches that were sent twice. It survives a change of
 //     leader, since followers learn it from the batches that they fetch.
 //   - [Manager] connects partitions with the journal, the other gateways and the
 //     quorum. It has one fetcher for each leader that it follows. The records of
 //     one answer are written in one commit. fetchsession.go keeps the requests short, and
-//     rounds.go is the leader's group commit.
-//   - succession.go requests another leader if a follower has more records, or if
-//     this gateway can't lead.
+//     groupcommit.go is the leader's group commit.
 //   - [Peers] and [Service] are the requests between gateways.
 //
 // Two jobs have packages of their own. Imports go one way:
 //
 //	sitelog ──▶ replica ──▶ repair
 //
-// Package repair fetches records that flash lost here from another replica; recall.go answers its requests. Package
+// Package repair fetches records that flash lost here from another replica; repair.go answers its requests. Package
 // sitelog has the committed records for subscribers at any gateway; read.go answers its requests.
 //
 // DESIGN.md has the decisions and their costs. [Rules] lists the known faults of
