@@ -3,6 +3,7 @@ package drain
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 
 	"cistern/gossip/metadata"
@@ -139,4 +140,94 @@ func EncodeCursor(c Cursor) []byte {
 	r := newRecord(c.Base)
 	r.Live.Cursor = c
 	return r.encode()
+}
+
+// errState is the error of a failed write of the cursor. No record is sent until a write succeeds.
+var errState = errors.New("the cursor can't be saved")
+
+// saveSync makes the flow's cursor durable, and adds counted to the partition's counts in the same write.
+func (f *flow) saveSync(counted Tallies) error {
+	err := f.put(func() (undo func()) {
+		was := f.stored
+		f.store()
+		f.counts.add(counted, 1)
+		return func() { f.stored, f.proof = was, proof{}; f.counts.add(counted, -1) }
+	})
+	if err == nil {
+		f.durable, f.storedInDoubt = f.cursor.identity(), f.cursor.InDoubt
+	}
+	return err
+}
+
+// put changes the record, and makes it durable. If the write fails, it calls undo. Both change and undo run with p.saving
+// and p.mu held. The write holds only p.saving, so that the status does not wait for flash.
+func (p *partition) put(change func() (undo func())) error {
+	p.saving.Lock()
+	defer p.saving.Unlock()
+	p.mu.Lock()
+	undo := change()
+	r := p.record()
+	b := r.encode()
+	p.mu.Unlock()
+	p.assertValid(r)
+	err := p.d.cfg.State.PutSync(StateKey(p.id), b)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.putFailed = err != nil
+	if err != nil {
+		undo()
+		return fmt.Errorf("%w: %w", errState, err)
+	}
+	return nil
+}
+
+// saveLazily stores the cursor without a sync. If a crash loses it, the search at the centre begins further
+// back.
+func (f *flow) saveLazily() {
+	f.saving.Lock()
+	defer f.saving.Unlock()
+	f.mu.Lock()
+	f.store()
+	r := f.record()
+	b := r.encode()
+	f.mu.Unlock()
+	f.assertValid(r)
+	f.d.cfg.State.Put(StateKey(f.id), b)
+}
+
+// isStored reports whether the last PutSync has succeeded. Otherwise the stored record may be the new or the
+// old one.
+func (p *partition) isStored() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !p.putFailed
+}
+
+// DrainedOffset returns the drained offset of a stored record. All records of the log below it are at the centre
+// or given up.
+func DrainedOffset(stored []byte, log Log) (int64, error) {
+	r, err := decodeRecord(stored)
+	if err != nil {
+		return 0, err
+	}
+	r.undoTenure(log)
+	lowest := min(r.Live.reached(), r.endOf(log)) // an election may have replaced the records behind
+	for _, f := range r.Older {
+		lowest = min(lowest, f.reached())
+	}
+	return lowest, nil
+}
+
+// Backlog returns the number of records below end that a stored record has neither drained nor given up. It returns an
+// error if the record can't be decoded.
+func Backlog(stored []byte, end int64) (int64, error) {
+	r, err := decodeRecord(stored)
+	if err != nil {
+		return 0, err
+	}
+	n := max(0, end-r.Live.reached())
+	for _, f := range r.Older {
+		n += max(0, min(f.End, end)-f.reached())
+	}
+	return n, nil
 }

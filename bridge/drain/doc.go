@@ -5,44 +5,11 @@
 // offset. The centre uses both to recognise records that are sent again. They are stored in the flow's
 // [Cursor]. Each [Tenure] of a log has its own flow.
 //
-// # An attempt of a flow
+// # State machine
 //
-//	              ┌────────────── back-off, jitter ◀───────────────┐
-//	              ▼                                                │
-//	┌──────── connecting ────────┐   Sink.Open finds the leader;   │
-//	│ waits for the uplink, the  │   a lookup sets the cursor      │
-//	│ topic, a leader            │                                 │
-//	└─────────────┬──────────────┘                                 │
-//	              │ sender open; "in doubt" made durable (PutSync) │
-//	              ▼                                                │
-//	         ┌─ probing ─┐  one batch in flight, until the first   │
-//	         │ window 1  │  answer: a broker that has forgotten    │
-//	         └─────┬─────┘  the producer must not see two at once  │
-//	               │ acknowledged                                  │
-//	               ▼                                               │
-//	         ┌─ flowing ─┐  as many as the sender allows, cursor   │
-//	         │ window 5  │  saved lazily (Put)                     │
-//	         └─────┬─────┘                                         │
-//	               │ first failure: wait for the answers that are  │
-//	               │ still due. The next attempt begins with the   │
-//	               │ oldest record that was not acknowledged       │
-//	               ▼                                               │
-//	       the kind of the failure                                 │
-//	         Retry      not now ──────────────────────────────────▶┤
-//	         Misplaced  the centre expects another sequence        │
-//	                    number. If two lookups don't explain it,   │
-//	                    take another producer id; then stop ──────▶┤
-//	         Forgotten  the producer id has expired: take          │
-//	                    another one ──────────────────────────────▶┤
-//	         Denied     an operator is needed: report it, and ask  │
-//	                    every 10 seconds ─────────────────────────▶┘
-//	         Recode     go on at once, in another codec
-//	         Refused    go on at once, with smaller pieces, until a
-//	                    record is refused alone: quarantine it, and
-//	                    go on behind it
-//	         Corrupt    verify the stored bytes. Damaged: quarantine
-//	                    the batch. Good: the network has damaged
-//	                    it, Retry
+// A flow runs one attempt after another. An attempt opens a [Sender], looks up the flow's position, and sends batches
+// until one fails. The [ErrorKind] of the failure decides how the next attempt begins. The states, the transitions and the
+// failure handling are all in statemachine.go, which reads top to bottom. Start there.
 //
 // # Lookups
 //

@@ -15,35 +15,6 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Limits of an attempt.
-const (
-	// InFlightMax is the largest number of batches in flight for each flow. A Kafka broker remembers only
-	// the last five batches of a producer, and would store an older one again.
-	InFlightMax = 5
-	// SaveInterval and SaveEvery are how often a cursor is saved. After a crash the records behind the saved
-	// cursor are searched at the centre.
-	SaveInterval = time.Second
-	SaveEvery    = 64 // batches
-	// SettleAfter is the idle time after which Cursor.InDoubt is cleared. To set it again costs a synced
-	// write when the next record arrives.
-	SettleAfter = 10 * time.Minute
-	// SilenceMax is the idle time after which the next batch needs a new attempt, since upstream may have forgotten the
-	// producer. Kafka does after a day. A lower Traits.Remembers replaces it.
-	SilenceMax = 12 * time.Hour
-	// OldAfter is the age of a record from which on the centre may have forgotten the producer
-	// that sent it: Kafka counts a day from the time of the producer's last record.
-	OldAfter = 12 * time.Hour
-	// StopGrace is how long a clean stop waits for the answers to batches in flight.
-	StopGrace = 2 * time.Second
-	// QuietTime is how long a request without an answer may take to reach the centre.
-	QuietTime = 10 * time.Second
-	// RefusedRunMax is how many records are quarantined in a row without a pause. More refusals suggest that
-	// the topic is set up wrong. Then only one record is quarantined in each DeniedRetry, and from RefusedRunLong
-	// records on in each RefusedRetry. Refusals with Error.Own don't count.
-	RefusedRunMax  = 16
-	RefusedRunLong = 48
-)
-
 // Config of a Drainer.
 type Config struct {
 	Sink       Sink

@@ -1,6 +1,17 @@
 package drain
 
-import "errors"
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/gossip/base/human"
+)
 
 // ErrorKind is a kind of failure. It determines how the drain continues.
 type ErrorKind uint8
@@ -64,4 +75,55 @@ func reasonOf(err error) string {
 		return e.Reason
 	}
 	return KindOf(err).String()
+}
+
+// reasonText returns the text of an error for the status. If a certificate is the cause, it begins with the
+// solution.
+func reasonText(err error) string {
+	if err == nil {
+		return ""
+	}
+	if cure := CertificateCure(err); cure != "" {
+		return fmt.Sprintf("%s (%s)", cure, human.OneLine(err.Error()))
+	}
+	return human.OneLine(err.Error())
+}
+
+// CertificateCure describes a certificate's fault and how to correct it. It returns "" for other errors.
+func CertificateCure(err error) string {
+	if e, ok := errors.AsType[x509.HostnameError](err); ok {
+		return nameCure(e)
+	}
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		return "the centre's certificate is signed by an authority that this gateway does not know: write the authority's certificate, or this one if it is signed by itself, to a file, and name that as ca_file in the uplink's tls section"
+	}
+	if e, ok := errors.AsType[x509.CertificateInvalidError](err); ok && e.Reason == x509.Expired {
+		return fmt.Sprintf("the centre's certificate is valid from %s to %s, and this gateway's clock shows %s: correct the clock, or renew the certificate",
+			e.Cert.NotBefore.Format(time.DateOnly), e.Cert.NotAfter.Format(time.DateOnly), time.Now().UTC().Format(time.DateTime))
+	}
+	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
+		return "the centre does not use TLS at this port: use its port for TLS, or turn TLS off"
+	}
+	if strings.Contains(err.Error(), "remote error: tls: ") {
+		return "the centre refuses the TLS connection: check cert_file and key_file in the uplink's tls section"
+	}
+	return ""
+}
+
+// nameCure is CertificateCure for a certificate that lacks the dialed name or address.
+func nameCure(e x509.HostnameError) string {
+	names := slices.Clone(e.Certificate.DNSNames)
+	for _, ip := range e.Certificate.IPAddresses {
+		names = append(names, ip.String())
+	}
+	if len(names) > 0 {
+		return fmt.Sprintf("the centre's certificate is for %s, not for %s: use a name that it has in the address, or as server_name in the uplink's tls section",
+			strings.Join(names, ", "), e.Host)
+	}
+	kind := "DNS:"
+	if net.ParseIP(e.Host) != nil {
+		kind = "IP:"
+	}
+	return fmt.Sprintf("the centre's certificate has no subjectAltName, so it is for no host; make one that has: "+
+		"`openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=%s -addext subjectAltName=%s%s -keyout key.pem -out certificate.pem`", e.Host, kind, e.Host)
 }

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"cistern/gossip/metadata"
 )
@@ -68,12 +67,6 @@ type partition struct {
 	times     Times        // the record's
 	running   bool
 	growth    growth
-}
-
-// turn is one run of the flows, until an interruption.
-type turn struct {
-	stop  context.CancelFunc
-	ended chan struct{}
 }
 
 func newPartition(d *Drainer, log Log, tenure Tenure) (*partition, error) {
@@ -168,94 +161,6 @@ func (p *partition) notifyCursor() {
 	}
 }
 
-// run drains until ctx ends. Pause and Skip interrupt it.
-func (p *partition) run(ctx context.Context) {
-	p.outer = ctx
-	p.setRunning(true)
-	defer p.setRunning(false)
-	for ctx.Err() == nil {
-		p.mu.Lock()
-		hold := p.hold
-		var t *turn
-		var turnCtx context.Context
-		if hold == nil {
-			turnCtx, t = newTurn(ctx)
-			p.turn = t
-		}
-		paused := p.paused
-		p.mu.Unlock()
-		switch {
-		case t == nil:
-			select {
-			case <-hold:
-			case <-ctx.Done():
-			}
-			continue
-		case paused:
-			<-turnCtx.Done()
-		default:
-			p.drain(turnCtx)
-		}
-		p.mu.Lock()
-		p.turn = nil
-		p.mu.Unlock()
-		t.stop()
-		close(t.ended)
-	}
-}
-
-func newTurn(ctx context.Context) (context.Context, *turn) {
-	ctx, cancel := context.WithCancel(ctx)
-	return ctx, &turn{stop: cancel, ended: make(chan struct{})}
-}
-
-func (p *partition) setRunning(on bool) {
-	p.mu.Lock()
-	p.running = on
-	p.mu.Unlock()
-}
-
-// drain runs the flows until ctx ends. In strict order one flow runs at a time, in the order of offsets. Under
-// OrderLiveFirst the live flow runs beside the ranges.
-func (p *partition) drain(ctx context.Context) {
-	if p.isStrict() {
-		for ctx.Err() == nil {
-			p.backfill(ctx, false)
-			p.live.run(ctx) // until there is a range to send again
-		}
-		return
-	}
-	var group sync.WaitGroup
-	group.Go(func() { p.backfill(ctx, true) })
-	for ctx.Err() == nil {
-		p.live.run(ctx)
-	}
-	group.Wait()
-}
-
-func (p *partition) isStrict() bool { return p.d.cfg.Order != OrderLiveFirst }
-
-// backfill drains the ranges, oldest first. It returns when there are none left. With stay it waits for new
-// ones until ctx ends.
-func (p *partition) backfill(ctx context.Context, stay bool) {
-	for ctx.Err() == nil {
-		f := p.oldest()
-		switch {
-		case f != nil:
-			if f.run(ctx) {
-				p.moveToDrained(f)
-			}
-		case !stay:
-			return
-		default:
-			select {
-			case <-p.more:
-			case <-ctx.Done():
-			}
-		}
-	}
-}
-
 func (p *partition) oldest() *flow {
 	p.saving.Lock() // wait until a new range is durable
 	defer p.saving.Unlock()
@@ -314,33 +219,6 @@ func (p *partition) withFlowsStopped(ctx context.Context, change func() error) e
 		}
 	}
 	return change()
-}
-
-// olderLogsInterval is how often awaitOlderLogs checks whether an older log can't be drained now.
-const olderLogsInterval = time.Second
-
-// awaitOlderLogs waits in strict order until the partition's older logs are drained. These are orphaned logs,
-// here or at another gateway. It does not wait for a log that can't be drained now.
-func (f *flow) awaitOlderLogs(ctx context.Context) {
-	for f.isStrict() {
-		f.d.mu.Lock()
-		done := f.d.olderDone
-		f.d.mu.Unlock()
-		switch {
-		case f.d.isOlderLogDue(f.id):
-			f.setState(StateWaiting, "")
-		case f.d.cfg.AwaitsOlder(f.id):
-			f.setState(StateWaiting, "the site drains older, orphaned records of this stream first")
-		default:
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-done:
-		case <-time.After(olderLogsInterval):
-		}
-	}
 }
 
 // notifyOlderLog ends the waiting of newer logs if p, which was set aside, has no more records to send.

@@ -64,3 +64,27 @@ func (l *limits) size() int {
 	defer l.mu.Unlock()
 	return l.bytes
 }
+
+// Kafka's names for refusals that a limit may explain.
+const (
+	invalidTimestamp   = "INVALID_TIMESTAMP"
+	messageTooLarge    = "MESSAGE_TOO_LARGE"
+	recordListTooLarge = "RECORD_LIST_TOO_LARGE"
+)
+
+func isTooLarge(reason string) bool { return reason == messageTooLarge || reason == recordListTooLarge }
+
+// learnLimit returns errRefused if a limit of the centre explains why it refused a piece: the next pieces
+// will keep the limit. It returns nil if a record of the piece is the reason. isNamed: the centre has
+// reported which one.
+func (a *attempt) learnLimit(f *flight, e *Error, isNamed bool) error {
+	switch {
+	case isTooLarge(e.Reason) && !isNamed && f.records() > 1 && a.limits.refuseSize(f.bytes):
+		a.logger.Info("the centre refuses a batch for its size: smaller ones follow", "bytes", f.bytes, "error", e)
+		return errRefused
+	case e.Reason == invalidTimestamp:
+		a.sizing.restart() // a small piece shows the limit more exactly
+		return a.learnTimes(f, e)
+	}
+	return nil
+}

@@ -80,20 +80,6 @@ func TransferTime(bytes int, bytesPerSecond float64) time.Duration {
 	return time.Duration(float64(bytes) / cmp.Or(bytesPerSecond, assumedRate) * float64(time.Second))
 }
 
-// States of a partition's drain.
-const (
-	StateOff        = "off"        // not running
-	StateConnecting = "connecting" // waits for uplink, topic, position
-	StateDraining   = "draining"
-	StateIdle       = "idle"     // everything is at the centre
-	StateRetrying   = "retrying" // after the failure in Reason
-	StateStopped    = "stopped"  // needs an operator, for the cause in Reason
-	StatePaced      = "paced"    // waits at the limiter: rate, hours, daily budget
-	StateWaiting    = "waiting"  // for an older flow, or for the other gateway in Reason
-	StatePaused     = "paused"   // see Drainer.Pause
-	StateMending    = "mending"  // flash lost the next records, and another replica may have them
-)
-
 // FlowStatus is the state of a flow.
 type FlowStatus struct {
 	Kind     Flow   `json:"kind"`
@@ -210,49 +196,6 @@ func (p *partition) setTimes(t Times) {
 	p.mu.Unlock()
 }
 
-// stateOf returns the state of f, the i-th flow in the order of offsets. The caller holds p.mu.
-func (p *partition) stateOf(f *flow, i int) string {
-	switch {
-	case p.paused:
-		return StatePaused
-	case !p.running:
-		return StateOff
-	case f.kind == Backfill && i > 0, f.kind == Live && i > 0 && p.d.cfg.Order != OrderLiveFirst:
-		return StateWaiting
-	}
-	return f.view.State
-}
-
-// setState sets the state and its reason. It logs a repeated reason only after records were sent.
-func (f *flow) setState(state, reason string) {
-	f.mu.Lock()
-	if f.view.State != state {
-		f.view.since = f.d.cfg.Now()
-	}
-	f.view.State, f.view.Reason = state, reason
-	if state == StateRetrying || state == StateStopped {
-		f.view.FailedAt, f.view.failure = f.d.cfg.Now(), reason
-		f.growth.failedAt, f.growth.failure = time.Now(), reason
-	}
-	f.mu.Unlock()
-	switch {
-	case state == StateDraining || state == StateIdle || state == StatePaced:
-		f.logged = ""
-		return
-	case reason == "" || reason == f.logged:
-		return
-	case state == StateStopped:
-		f.logger.Error("drain stopped", "flow", f.kind, "reason", reason)
-	case state == StateRetrying:
-		f.logger.Info("drain tries again", "flow", f.kind, "reason", reason)
-	case state == StateWaiting:
-		f.logger.Info("drain waits", "flow", f.kind, "reason", reason)
-	default:
-		f.logger.Warn("drain waits", "flow", f.kind, "reason", reason)
-	}
-	f.logged = reason
-}
-
 // publish updates the status, and calls OnCursor if the cursor has moved.
 func (f *flow) publish() {
 	f.show()
@@ -271,4 +214,13 @@ func (f *flow) show() {
 		v.Position, v.FailedAt, v.failure = position, time.Time{}, ""
 	}
 	v.producer, v.InDoubt = f.cursor.Producer, f.cursor.InDoubt
+}
+
+// flowView is the part of a flow that the status shows.
+type flowView struct {
+	FlowStatus
+	failure  string // Reason of FailedAt
+	since    time.Time
+	target   string
+	producer int64
 }
