@@ -211,8 +211,12 @@ func (c *Cursor) reached() int64 { return max(c.Position, c.Skip) }
 // validate returns an error if the cursor is invalid. Base may be above Position before the flow was opened: Begin
 // corrects it.
 func (c *Cursor) validate() error {
-	if c.Position < 0 || c.Base > c.Position && c.IsOpened() || c.Producer < 0 || c.Skip < 0 || c.LogEpoch < -1 {
+	badPosition := c.Position < 0 || c.Base > c.Position && c.IsOpened()
+	if badPosition || c.hasFieldOutOfRange() {
 		return fmt.Errorf("stored cursor is invalid: %+v", *c)
 	}
 	return nil
 }
+
+// hasFieldOutOfRange reports whether Producer, Skip or LogEpoch is below its lowest valid value.
+func (c *Cursor) hasFieldOutOfRange() bool { return c.Producer < 0 || c.Skip < 0 || c.LogEpoch < -1 }

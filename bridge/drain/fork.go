@@ -40,7 +40,8 @@ func (r *checkpoint) forkOf(former *checkpoint, end int64, log Log) *fork {
 
 // isUnused reports whether the live flow's tenure has a fork, and has neither sent nor given up a record.
 func (r *checkpoint) isUnused() bool {
-	return r.Fork != nil && r.Live.From == r.Fork.At && r.Live.reached() == r.Fork.At && !r.Live.InDoubt
+	beginsAtFork := r.Fork != nil && r.Live.From == r.Fork.At
+	return beginsAtFork && r.Live.reached() == r.Fork.At && !r.Live.InDoubt
 }
 
 // ranges returns the drained and undrained ranges, oldest first.
@@ -123,7 +124,10 @@ func (f *fork) join(below []flowRecord, to Target) []flowRecord {
 
 // withProven returns the fork with f, a range for which the centre has records behind the end.
 func (f *fork) withProven(record flowRecord) *fork {
-	if f == nil || record.End != f.At || len(f.Flows) > 0 && f.Flows[0].From >= f.At {
+	if f == nil || record.End != f.At {
+		return f
+	}
+	if hasFlowAfterFork := len(f.Flows) > 0 && f.Flows[0].From >= f.At; hasFlowAfterFork {
 		return f
 	}
 	with := *f

@@ -259,5 +259,6 @@ func (p *partition) isDue(requestedChecks int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	mustCheck := p.checked < requestedChecks && p.log.StartOffset() < p.log.HighWatermark()
-	return (s.Lag > 0 || mustCheck) && severity[s.State] < severity[StateStopped] && !s.Paused
+	hasWork := s.Lag > 0 || mustCheck
+	return hasWork && severity[s.State] < severity[StateStopped] && !s.Paused
 }

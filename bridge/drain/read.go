@@ -68,7 +68,8 @@ func (a *attempt) read() (bool, error) {
 			return true, nil
 		}
 		a.d.pool.put(buf)
-		if err == nil && whole > 0 && !later && len(a.flights) == 0 {
+		recordsMissing := err == nil && whole > 0 && !later
+		if recordsMissing && len(a.flights) == 0 {
 			err = a.omitMissing(a.end, "they are missing in the log")
 			return false, err
 		}

@@ -64,7 +64,8 @@ func (r *checkpoint) begin(t Tenure, log Log) bool {
 	former := *r
 	r.Fork = nil
 	at := max(r.endOf(log), log.StartOffset())
-	if r.Seeds.Seed == 0 && t.Folder != "" && r.lacksProducer() && r.assignProducer(t.Folder, log) {
+	needsProducer := r.Seeds.Seed == 0 && t.Folder != "" && r.lacksProducer()
+	if needsProducer && r.assignProducer(t.Folder, log) {
 		at = log.HighWatermark()
 	}
 	if t.Alone {

@@ -78,8 +78,9 @@ func isTooLarge(reason string) bool { return reason == messageTooLarge || reason
 // will keep the limit. It returns nil if a record of the piece is the reason. isNamed: the centre has
 // reported which one.
 func (a *attempt) learnLimit(f *flight, e *Error, isNamed bool) error {
+	batchTooLarge := isTooLarge(e.Reason) && !isNamed && f.records() > 1
 	switch {
-	case isTooLarge(e.Reason) && !isNamed && f.records() > 1 && a.limits.refuseSize(f.bytes):
+	case batchTooLarge && a.limits.refuseSize(f.bytes):
 		a.logger.Info("the centre refuses a batch for its size: smaller ones follow", "bytes", f.bytes, "error", e)
 		return errRefused
 	case e.Reason == invalidTimestamp:

@@ -36,11 +36,13 @@ type splitting struct {
 // with both producer ids.
 func (a *attempt) checkBacklog() (bool, error) {
 	sp := &a.split
-	if a.request.pass != nil && len(a.flights) == 0 && time.Since(a.request.asked) >= LimiterOutage && a.request.open() {
+	waitedForLimiter := a.request.pass != nil && len(a.flights) == 0
+	if waitedForLimiter && time.Since(a.request.asked) >= LimiterOutage && a.request.open() {
 		*sp = splitting{begun: time.Now(), end: a.log.EndOffset()}
 		a.request.asked = time.Now()
 	}
-	if sp.checked || a.kind != Live || a.d.cfg.Order != OrderLiveFirst || len(a.flights) > 0 {
+	maySplit := !sp.checked && a.kind == Live && a.d.cfg.Order == OrderLiveFirst
+	if !maySplit || len(a.flights) > 0 {
 		return true, nil
 	}
 	if a.next >= sp.end || !a.isBacklog(&a.ready.stored) {

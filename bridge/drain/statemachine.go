@@ -194,7 +194,9 @@ func (p *partition) stateOf(f *flow, i int) string {
 		return StatePaused
 	case !p.running:
 		return StateOff
-	case f.kind == Backfill && i > 0, f.kind == Live && i > 0 && p.d.cfg.Order != OrderLiveFirst:
+	case f.kind == Backfill && i > 0: // ranges run one at a time
+		return StateWaiting
+	case f.kind == Live && i > 0 && p.isStrict(): // the live flow runs after the ranges
 		return StateWaiting
 	}
 	return f.view.State
@@ -796,7 +798,8 @@ func (a *attempt) commit() (bool, error) {
 		return false, errCheckCentre
 	}
 	a.cursor.InDoubt = true
-	if a.ready.stored.LeaderEpoch <= a.cursor.LogEpoch && a.storedInDoubt && a.durable == a.cursor.identity() && a.isStored() {
+	epochCovered := a.ready.stored.LeaderEpoch <= a.cursor.LogEpoch
+	if epochCovered && a.cursorDurable() {
 		return true, nil
 	}
 	if len(a.flights) > 0 {
@@ -805,6 +808,11 @@ func (a *attempt) commit() (bool, error) {
 	a.cursor.LogEpoch = max(a.cursor.LogEpoch, a.ready.stored.LeaderEpoch) // it rises after a failed write
 	err := a.saveSync(Tallies{})
 	return err == nil, err
+}
+
+// cursorDurable reports whether the stored cursor is known to have the flow's identity, with InDoubt set.
+func (a *attempt) cursorDurable() bool {
+	return a.storedInDoubt && a.durable == a.cursor.identity() && a.isStored()
 }
 
 // isSilent reports whether the attempt has sent nothing for so long that the centre may have forgotten the
@@ -929,10 +937,15 @@ func (a *attempt) onTimer() {
 	switch {
 	case a.unsaved > 0:
 		a.save()
-	case len(a.flights) == 0 && a.cursor.InDoubt && a.next == a.cursor.Position && a.isCertain():
+	case a.idleInDoubt() && a.isCertain():
 		a.cursor.InDoubt, a.storedInDoubt = false, false
 		a.saveLazily()
 	}
+}
+
+// idleInDoubt reports whether InDoubt is still set, although every batch of this attempt has been acknowledged.
+func (a *attempt) idleInDoubt() bool {
+	return len(a.flights) == 0 && a.cursor.InDoubt && a.next == a.cursor.Position
 }
 
 // isCertain reports whether the centre can't have records from the position on. Two kinds of requests have to be
@@ -1135,9 +1148,14 @@ func (r *refusedRun) pause() time.Duration {
 // mayQuarantine reports whether refused records may be quarantined without a pause. Records that an operator sends
 // again were there before.
 func (a *attempt) mayQuarantine(e *Error, r Range) bool {
+	if e.Own || metadata.IsRetry(a.id.Stream) {
+		return true
+	}
 	named := a.refusedRun.named
-	return e.Own || metadata.IsRetry(a.id.Stream) || named.From <= r.From && r.To <= named.To ||
-		a.refusedRun.records+r.To-r.From <= RefusedRunMax
+	if namedByUpstream := named.From <= r.From && r.To <= named.To; namedByUpstream {
+		return true
+	}
+	return a.refusedRun.records+r.To-r.From <= RefusedRunMax
 }
 
 // countRefusal adds quarantined records to the run. In a run the next record is probably refused too, so it is sent

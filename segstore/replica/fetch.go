@@ -97,8 +97,9 @@ func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchAnswer {
 		}
 		answer, changed := l.fetch(r, &fp, left)
 		left -= len(answer.Records)
+		followerMustAct := answer.Err != nil || answer.Diverging != nil || len(answer.Records) > 0
 		switch {
-		case answer.Err != nil || answer.Diverging != nil || len(answer.Records) > 0 || changed && fp.HasSubscribers:
+		case followerMustAct || changed && fp.HasSubscribers:
 			return answer, atOnce
 		case changed || isExpired && left > 0: // an answer of an earlier session may have been lost
 			return answer, soon

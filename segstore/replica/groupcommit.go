@@ -57,10 +57,14 @@ func (r *rounds) submit(g *leaderGroup) {
 	r.isUrgent = r.isUrgent || time.Now().Before(r.pausedUntil)
 	for _, a := range g.appends {
 		r.bytes += len(a.Batch)
-		r.isUrgent = r.isUrgent || a.Acks != metadata.AcksAll || a.Delay > 0 || r.bytes >= roundBytes
+		r.isUrgent = r.isUrgent || bypassesGroupCommit(a) || r.bytes >= roundBytes
 	}
 	r.flush()
 }
+
+// bypassesGroupCommit reports whether a batch goes to the journal at once: it does not wait for followers, or it has a
+// commit delay of its own.
+func bypassesGroupCommit(a *Append) bool { return a.Acks != metadata.AcksAll || a.Delay > 0 }
 
 // noteFollowing is called when the lane writes records from another leader. A slow card is then busy with these commits,
 // and a batch that waited for a round would wait for one of them too. So batches don't wait for a while.

@@ -225,7 +225,7 @@ func (l *local) tick() {
 	l.startRepair()
 
 	l.mu.Lock()
-	l.isQuiet.Store(!l.unsaved && l.p.isQuiet(l.m.now()) && !(l.left && l.p.HighWatermark() < l.log.EndOffset()))
+	l.isQuiet.Store(!l.unsaved && l.p.isQuiet(l.m.now()) && !l.hasTailToTruncate())
 	l.mu.Unlock()
 	// A follower is in no session if its journal was still writing when it got its role.
 	if leader, p, ok := l.nextFetch(); ok {
@@ -234,6 +234,10 @@ func (l *local) tick() {
 		}
 	}
 }
+
+// hasTailToTruncate reports whether the replica was removed from this gateway, and its log still has records above the
+// high watermark. l.mu is held.
+func (l *local) hasTailToTruncate() bool { return l.left && l.p.HighWatermark() < l.log.EndOffset() }
 
 // endQuiet is called at each event. It has to come first if the event may put a follower behind. l.mu is held.
 func (l *local) endQuiet() {

@@ -266,7 +266,8 @@ func (l *local) noteDiverged(err error) {
 func (l *local) truncateTail() {
 	l.mu.Lock()
 	hw := l.p.HighWatermark()
-	due := l.left && !l.closed && !l.truncating && hw < l.log.EndOffset()
+	mayTruncate := l.left && !l.closed && !l.truncating
+	due := mayTruncate && hw < l.log.EndOffset()
 	l.truncating = l.truncating || due
 	l.mu.Unlock()
 	if !due {

@@ -334,7 +334,14 @@ func (p *Partition) hasEarlierEpochs() bool {
 	if p.role == RoleLeader {
 		return !p.mustWait() && !p.truncating && p.log.PlacedOffset() >= min(p.admittedBefore, p.producers.End())
 	}
-	return p.role == RoleFollower && (p.caughtUp || p.log.LastEpoch() == p.epoch && p.log.EndOffset() == p.log.PlacedOffset())
+	if p.role != RoleFollower {
+		return false
+	}
+	if p.caughtUp {
+		return true
+	}
+	endsInThisEpoch := p.log.LastEpoch() == p.epoch
+	return endsInThisEpoch && p.log.EndOffset() == p.log.PlacedOffset()
 }
 
 // HasReplica reports whether the site has a replica on this gateway.
@@ -394,7 +401,11 @@ func (p *Partition) isQuiet(now time.Duration) bool {
 	}
 	for n, f := range p.followers {
 		isBehind, mayJoin := f.end < p.log.PlacedOffset(), now-f.lastFetch <= p.opt.ReplicaLagMax
-		if isInSync := p.state.InISR(n); isInSync && isBehind || !isInSync && mayJoin {
+		inSync := p.state.InISR(n)
+		if mayLeave := inSync && isBehind; mayLeave {
+			return false
+		}
+		if !inSync && mayJoin {
 			return false
 		}
 	}
@@ -738,7 +749,7 @@ func (p *Partition) wantedISR(now time.Duration) []metadata.NodeID {
 	}
 	for _, n := range p.state.ISR {
 		f := p.followers[n]
-		if f == nil || !p.lost(f) && (!p.late(now, f) || p.waitsForRead(now, f)) {
+		if f == nil || p.staysInSync(now, f) {
 			isr = append(isr, n)
 		}
 	}
@@ -746,6 +757,14 @@ func (p *Partition) wantedISR(now time.Duration) []metadata.NodeID {
 		isr = slices.DeleteFunc(slices.Clone(p.state.ISR), func(n metadata.NodeID) bool { return n != p.opt.Self && p.lost(p.followers[n]) })
 	}
 	return append(isr, joining...)
+}
+
+// staysInSync reports whether a follower in the ISR may remain there. Lag that the leader has caused does not count.
+func (p *Partition) staysInSync(now time.Duration, f *follower) bool {
+	if p.lost(f) {
+		return false
+	}
+	return !p.late(now, f) || p.waitsForRead(now, f)
 }
 
 // lost reports whether a follower lacks records that it had confirmed.
@@ -768,7 +787,8 @@ func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *follower) b
 	if p.without(WithoutEpochStart) {
 		from = p.hw
 	}
-	return f.end >= from && now-f.lastFetch <= p.opt.ReplicaLagMax && f.incarnation == p.incarnations[n] && !p.staysOut(n)
+	caughtUp := f.end >= from && now-f.lastFetch <= p.opt.ReplicaLagMax
+	return caughtUp && f.incarnation == p.incarnations[n] && !p.staysOut(n)
 }
 
 // staysOut reports whether a follower is better left out of sync. A fenced one may still fetch, but the controller would reject
@@ -921,8 +941,11 @@ func (p *Partition) isCurrent(request FetchPartition) bool {
 	if p.without(WithoutEpochTruncation | WithoutEpochWalk) {
 		request.LastEpoch = p.log.LastEpoch()
 	}
-	return (request.LeaderEpoch == p.epoch || p.without(WithoutEpochCheck)) &&
-		(request.Offset == p.log.PlacedOffset() && request.LastEpoch == p.log.LastEpoch() && !p.truncating || p.without(WithoutPositionCheck))
+	if request.LeaderEpoch != p.epoch && !p.without(WithoutEpochCheck) {
+		return false
+	}
+	sameEnd := request.Offset == p.log.PlacedOffset() && request.LastEpoch == p.log.LastEpoch()
+	return sameEnd && !p.truncating || p.without(WithoutPositionCheck)
 }
 
 // append accepts records that follow the log's end. An empty log restarts at the leader's log start
@@ -1081,10 +1104,14 @@ func (p *Partition) mustWait() bool {
 // power cut, or if the card was restored from an older image. The longer log may have records that were
 // never confirmed. They do no harm.
 func (p *Partition) hasMore(node metadata.NodeID, r *FetchPartition) bool {
-	if !p.unsure || !p.state.InISR(node) || r.LastEpoch >= p.epoch || p.without(WithoutSuccession) {
+	mayHaveMore := p.unsure && p.state.InISR(node) && r.LastEpoch < p.epoch
+	if !mayHaveMore || p.without(WithoutSuccession) {
 		return false
 	}
-	return r.LastEpoch > p.prevEpoch && p.prevEpoch >= 0 || r.LastEpoch >= p.prevEpoch && r.Offset > p.epochStart
+	if hasLaterEpoch := r.LastEpoch > p.prevEpoch && p.prevEpoch >= 0; hasLaterEpoch {
+		return true
+	}
+	return r.LastEpoch >= p.prevEpoch && r.Offset > p.epochStart
 }
 
 // followerMayDiffer reports whether an in-sync follower may still have batches that this leader lacks. They would be
@@ -1204,7 +1231,8 @@ func (p *Partition) Serve(node metadata.NodeID, s Serving) {
 // time. The follower's lag is then the leader's fault.
 func (p *Partition) waitsForRead(now time.Duration, f *follower) bool {
 	isFetching := now-f.lastFetch <= max(p.opt.ReplicaLagMax, 2*fetchRetryMax)
-	return (f.serving == Reading || f.serving == Unreadable && isFetching) && !p.without(WithoutSuccession)
+	waiting := f.serving == Reading || f.serving == Unreadable && isFetching
+	return waiting && !p.without(WithoutSuccession)
 }
 
 // ---- Producer state ----

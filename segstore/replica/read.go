@@ -130,5 +130,9 @@ func (m *Manager) inSync(id metadata.PartitionID) bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	state := m.image.Partition(id)
-	return state != nil && m.incarnation > 0 && m.image.Incarnation(m.self) == m.incarnation && state.InISR(m.self)
+	if state == nil {
+		return false
+	}
+	registered := m.incarnation > 0 && m.image.Incarnation(m.self) == m.incarnation
+	return registered && state.InISR(m.self)
 }

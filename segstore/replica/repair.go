@@ -147,7 +147,8 @@ func (l *local) refuseRead(fp *FetchPartition, answer *FetchedPartition, err err
 // confirmed, since next becomes the follower's high watermark.
 func (l *local) mayRestart(fp *FetchPartition, answer *FetchedPartition, next int64) bool {
 	empty := fp.LastEpoch < 0
-	return next > fp.Offset && next <= answer.HighWatermark && (empty || next <= l.log.Released())
+	inRange := next > fp.Offset && next <= answer.HighWatermark
+	return inRange && (empty || next <= l.log.Released())
 }
 
 // Starved is a range of records that no replica has. A follower waits in front of it.
