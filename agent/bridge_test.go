@@ -166,7 +166,7 @@ func TestBridgeRules(t *testing.T) {
 			a := newAgent(t, bridgeConfig(proxyTo(t, broker, c.isV311), c.option+"\n"+rules))
 			address, _ := startBridge(t, a)
 			device := connectPeer(t, address, "#")
-			if got := a.sourceStatus()[0].Protocol; got != c.protocol {
+			if got := a.sourceStatus()[0].Protocol; got != string(c.protocol) {
 				t.Errorf("got the protocol %s, want %s", got, c.protocol)
 			}
 

@@ -22,7 +22,7 @@ import (
 // confirmForeign asks for a confirmation if the site's settings lack a signature of this operator, since a change signs all of
 // them. A stolen gateway may have sent false ones.
 func confirmForeign(c *cobra.Command, now *siteconfig.Document, key *operator.Key) error {
-	if key == nil || now.HasSameSettings(new(siteconfig.Document)) || now.Verify(operator.PublicKeys{key.Public()}) == nil {
+	if key == nil || now.HasSameSettings(new(siteconfig.Document)) || siteconfig.Verify(now, operator.PublicKeys{key.Public()}) == nil {
 		return nil
 	}
 	w := c.ErrOrStderr()

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
@@ -98,7 +99,7 @@ func TestConfirmForeign(t *testing.T) {
 		"no signature":           {nil, own, 3, "no\n", true, true},
 	} {
 		d := &siteconfig.Document{Revision: test.revision, Text: "[uplink.kafka]\nbrokers = ['thief\x1b[2K']\n",
-			Files: map[string]siteconfig.File{"users": siteconfig.NewFile([]byte("evil"))}}
+			Files: map[string]siteconfig.File{"users": configdata.NewFile([]byte("evil"))}}
 		if test.signer != nil {
 			d.Sign(test.signer)
 		}

@@ -5,43 +5,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"cistern/agent/config/configdata"
 )
-
-// Error is one error in a configuration.
-type Error struct {
-	File         string
-	Line, Column int    // from 1; 0 if the error is about the whole file
-	Key          string // a path such as stream[1].commit_window; may be empty
-	Problem      string // with the allowed values
-	Hint         string // a way to correct it; may be empty
-}
-
-// Error returns one line with the place, the problem and the hint.
-func (e *Error) Error() string {
-	place, hint := e.File+": ", ""
-	if e.Line > 0 {
-		place = fmt.Sprintf("%s:%d:%d: ", e.File, e.Line, e.Column)
-	}
-	if e.Key != "" {
-		place += e.Key + ": "
-	}
-	if e.Hint != "" {
-		hint = " (" + e.Hint + ")"
-	}
-	return place + e.Problem + hint
-}
-
-// Errors has all errors of a configuration: unknown keys first, the others in the order of the files.
-type Errors []*Error
-
-// Error returns one line for each error.
-func (e Errors) Error() string {
-	lines := make([]string, len(e))
-	for i, err := range e {
-		lines[i] = err.Error()
-	}
-	return strings.Join(lines, "\n")
-}
 
 // err returns the sorted errors, or nil.
 func (d *document) err() error {
@@ -64,7 +30,7 @@ func (d *document) err() error {
 // table.
 func (d *document) fail(path, hint, problem string, args ...any) {
 	at := d.positionOf(path)
-	d.errors = append(d.errors, &Error{at.file, at.line, at.column, path, fmt.Sprintf(problem, args...), hint})
+	d.errors = append(d.errors, &Error{File: at.file, Line: at.line, Column: at.column, Key: path, Problem: fmt.Sprintf(problem, args...), Hint: hint})
 }
 
 // positionOf returns the place of a key, or else that of its table, or else only the name of the first file.
@@ -175,3 +141,10 @@ func distance(a, b string) int {
 	}
 	return row[len(b)]
 }
+
+// These types are declared in package configdata, which clients of the admin API import.
+type (
+	Error  = configdata.Error
+	Errors = configdata.Errors
+	Text   = configdata.Text
+)

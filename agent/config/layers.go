@@ -23,12 +23,6 @@ type Layers struct {
 	Data  string            `json:"data,omitempty"` // see Sources.Data
 }
 
-// Text is a file of a local config.
-type Text struct {
-	Name string `json:"name"`
-	Text string `json:"text"`
-}
-
 // Layers returns the inputs of c. They are empty unless c comes from files.
 func (c *Config) Layers() Layers {
 	if c.layers == nil {
@@ -43,7 +37,7 @@ func (d *document) layers(inputs []input, from Sources) *Layers {
 		if in.file == d.settings {
 			l.Site = string(in.text)
 		} else {
-			l.Local = append(l.Local, Text{in.file, string(in.text)})
+			l.Local = append(l.Local, Text{Name: in.file, Text: string(in.text)})
 		}
 	}
 	return l

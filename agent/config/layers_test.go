@@ -50,7 +50,7 @@ func TestEnvironmentVariables(t *testing.T) {
 
 func TestOrigins(t *testing.T) {
 	l := Layers{
-		Local: []Text{{"main", "[log]\nlevel = 'warn'\nformat = '${F}'\n[[stream]]\nname = 'a'\nlane = 'bulk'\n[[mqtt.route]]\nfilter = 'old/#'"}, {"overlay", "gateway.name = 'g'"}},
+		Local: []Text{{Name: "main", Text: "[log]\nlevel = 'warn'\nformat = '${F}'\n[[stream]]\nname = 'a'\nlane = 'bulk'\n[[mqtt.route]]\nfilter = 'old/#'"}, {Name: "overlay", Text: "gateway.name = 'g'"}},
 		Site:  "log.level = 'debug'\nmqtt.route = []\n[[stream]]\nname = 'a'\nretention = '1d'", Env: map[string]string{"F": "json"}, Data: "/d",
 	}
 	got := map[string]string{}

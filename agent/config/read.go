@@ -238,7 +238,7 @@ func (d *document) parse(in *input) (values map[string]any) {
 		if strings.Contains(line, "${") {
 			e.Hint = `a value with an environment variable needs quotes, as in "${NAME}", also for a number`
 		}
-		e.explainCharacter(line)
+		explainCharacter(e, line)
 	}
 	d.errors = append(d.errors, e)
 	return nil

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"cistern/agent/config/configdata"
 )
 
 // SiteConfigName stands for the file of the site config in errors.
@@ -20,7 +22,7 @@ const SiteConfigName = "site config"
 const (
 	SiteConfigDir      = "settings"     // in effect
 	CommittedConfigDir = "settings.old" // exists during a rollout, and has the config to which the gateway would roll back
-	SiteConfigFile     = "site.toml"
+	SiteConfigFile     = configdata.TextFile
 )
 
 // Words that only the site config has.

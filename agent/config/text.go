@@ -12,7 +12,7 @@ const typographic = "“”„‟«»‘’‚‛′″"
 
 // explainCharacter replaces the problem of a syntax error if its line has a wrong character: a
 // typographic quote, a no-break space, or a byte that is not UTF-8.
-func (e *Error) explainCharacter(line string) {
+func explainCharacter(e *Error, line string) {
 	for i, r := range line {
 		_, size := utf8.DecodeRuneInString(line[i:])
 		hint := "use a plain text editor, not a word processor"

@@ -14,6 +14,7 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/downlink"
@@ -218,7 +219,7 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 		"a change less":   derive(base, nil),
 		"a failed base":   derive(signed(confirmed.Revision, false, ""), nil),
 		"another text":    derive(confirmed, func(d *siteconfig.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
-		"another file":    derive(confirmed, func(d *siteconfig.Document) { d.Files["x"] = siteconfig.NewFile([]byte("x")) }),
+		"another file":    derive(confirmed, func(d *siteconfig.Document) { d.Files["x"] = configdata.NewFile([]byte("x")) }),
 		"a late revision": derive(confirmed, func(d *siteconfig.Document) { d.Revision++ }),
 		"no changes":      derive(confirmed, func(d *siteconfig.Document) { d.Derived.Changes = nil }),
 		"another step": derive(confirmed, func(d *siteconfig.Document) {

@@ -19,6 +19,7 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
 	"cistern/bridge/auth/operator"
@@ -80,11 +81,11 @@ func (s *Settings) choose(key string, old, new []byte) table.Choice {
 	if key != keyConfirmed && key != keyProposed || bytes.Equal(old, new) {
 		return table.Replace
 	}
-	next, err := siteconfig.Unpack(new)
+	next, err := configdata.Unpack(new)
 	if err != nil || s.verify(next) != nil {
 		return table.Keep
 	}
-	last, err := siteconfig.Unpack(old)
+	last, err := configdata.Unpack(old)
 	if err != nil || s.verify(last) != nil || next.IsNewer(last) && (key == keyProposed || next.Continues(last)) {
 		return table.Replace
 	}
@@ -151,7 +152,7 @@ func (s *Settings) document(key string) *siteconfig.Document {
 	if !ok {
 		return nil
 	}
-	d, err := siteconfig.Unpack(value)
+	d, err := configdata.Unpack(value)
 	if err != nil || s.verify(d) != nil || d.Confirmed != (key == keyConfirmed) {
 		return nil
 	}
@@ -163,7 +164,7 @@ func (s *Settings) verify(d *siteconfig.Document) error {
 	if d.Site != s.siteID() {
 		return errors.New("these settings are for another site")
 	}
-	if err := d.Verify(s.operators); err != nil || d.Derived == nil {
+	if err := siteconfig.Verify(d, s.operators); err != nil || d.Derived == nil {
 		return err
 	}
 	if len(s.operators) == 0 || d.Derived.Last().Site != s.gateway.Config.Gateway.Site {
@@ -252,7 +253,7 @@ func (s *Settings) followTrial(site *siteconfig.Site, state *siteconfig.State) e
 	trial, missing := state.Trial, s.missing()
 	switch {
 	case site.IsConfirmed(trial) && missing == "":
-		s.altered, s.accepted = slices.Concat(slices.Collect(maps.Keys(state.Current.Streams())), slices.Collect(maps.Keys(trial.Streams()))), time.Now()
+		s.altered, s.accepted = slices.Concat(slices.Collect(maps.Keys(siteconfig.Streams(state.Current))), slices.Collect(maps.Keys(siteconfig.Streams(trial)))), time.Now()
 		s.altering.Store(true)
 		s.gateway.Logger.Info("the site's settings are confirmed", "revision", trial.Revision)
 		return s.folder.Accept(site.Confirmed)
@@ -385,7 +386,7 @@ func (s *Settings) check(d *siteconfig.Document) error {
 	if site := next.Gateway.Site; d.Derived != nil && !d.Confirmed && next.Downlink.TopicOf(site) != s.gateway.Config.Downlink.TopicOf(site) {
 		return errors.New("downlink.topic can't be changed through the centre: a mistake would cut the site off")
 	}
-	for name, keys := range d.Streams() {
+	for name, keys := range siteconfig.Streams(d) {
 		was := s.gateway.Stream(name)
 		if was.Partitions == 0 {
 			continue // a new stream

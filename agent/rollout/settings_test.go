@@ -122,7 +122,7 @@ func TestMissingKeys(t *testing.T) {
 		{"partitions = 6\nretention = '720h0m0s'\nmin_insync = 2", was, ""},
 	} {
 		d := &siteconfig.Document{Text: "[[stream]]\nname = 'history'\n" + test.keys}
-		if got := missingKeys(d.Streams()["history"], test.was, usual); got != test.want {
+		if got := missingKeys(siteconfig.Streams(d)["history"], test.was, usual); got != test.want {
 			t.Errorf("%s: got %q, want %q", test.keys, got, test.want)
 		}
 	}

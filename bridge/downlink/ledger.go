@@ -531,7 +531,7 @@ func (l *ledger) finishQuietly(e *tracked, state State, reason string) {
 	e.State, e.Reason = state, shortened(reason, maxReasonBytes)
 	e.At = max(cmp.Or(e.At, now.UnixMilli()), e.StoredAt) // the clocks of the gateways differ a little
 	if state != Delivered || !e.isRequest() {
-		l.Counts.add(state)
+		countFinal(&l.Counts, state)
 	}
 	l.save(e)
 }

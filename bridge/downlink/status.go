@@ -3,42 +3,12 @@ package downlink
 import (
 	"sync"
 	"time"
+
+	"cistern/bridge/status"
 )
 
-// Status is the state of the downlink, as `cistern status --json` shows it.
-type Status struct {
-	// Of the site.
-	Counts
-	LastRejection *Event `json:"last_rejection,omitempty"`
-	LastFailure   *Event `json:"last_failure,omitempty"`   // a command has expired, or was sent and not acknowledged
-	LastHeldBack  *Event `json:"last_held_back,omitempty"` // the site could not prove that commands are new
-	LastGap       *Event `json:"last_gap,omitempty"`
-
-	// Of this gateway.
-	IsReading      bool    `json:"reading"`
-	Error          string  `json:"error,omitempty"` // why it does not read, although it is its turn
-	FailingSeconds float64 `json:"failing_seconds,omitempty"`
-	AwaitsTime     bool    `json:"awaits_time,omitempty"`  // a command waits, since the time is not known
-	HasNamesake    bool    `json:"has_namesake,omitempty"` // another site with this name has read the commands in the last hour
-	Stalled        string  `json:"stalled,omitempty"`      // the write that has been waiting longest, if any
-	StalledSeconds float64 `json:"stalled_seconds,omitempty"`
-}
-
-// Counts are numbers of commands, since the site has read its first one.
-type Counts struct {
-	Stored  int64 `json:"stored"`                    // accepted for a device, whatever became of them
-	Pending int64 `json:"pending" msgpack:"Waiting"` // now
-
-	// By final state, including the commands that were not accepted.
-	Delivered int64 `json:"delivered"`
-	Expired   int64 `json:"expired"`
-	Rejected  int64 `json:"rejected" msgpack:"Refused"`
-	Unknown   int64 `json:"unknown"`
-
-	HeldBack int64 `json:"held_back"` // those of Unknown that the site could not prove to be new
-}
-
-func (c *Counts) add(final State) {
+// countFinal adds a command with a final state to c.
+func countFinal(c *Counts, final State) {
 	switch final {
 	case Delivered:
 		c.Delivered++
@@ -49,13 +19,6 @@ func (c *Counts) add(final State) {
 	case Unknown:
 		c.Unknown++
 	}
-}
-
-// Event is something that the operator should know of.
-type Event struct {
-	Text       string  `json:"text"`
-	At         int64   `json:"-"` // ms since 1970
-	AgeSeconds float64 `json:"age_seconds" msgpack:"-"`
 }
 
 // Status returns the state of the downlink, or nil if there is no Source.
@@ -142,3 +105,10 @@ func (s *stalls) longest() (text string, seconds float64) {
 	}
 	return text, seconds
 }
+
+// These types are declared in package status, which clients of the admin API import.
+type (
+	Status = status.Downlink
+	Counts = status.Counts
+	Event  = status.Event
+)

@@ -44,8 +44,8 @@ func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) er
 // pieces. A record that is refused alone is quarantined.
 func (a *attempt) handleRefusal(f flight, failure error) error {
 	e, _ := errors.AsType[*Error](failure)
-	piece := Range{f.first(), f.next()}
-	suspects := Range{max(e.Records.From, piece.From), min(e.Records.To, piece.To)}
+	piece := Range{From: f.first(), To: f.next()}
+	suspects := Range{From: max(e.Records.From, piece.From), To: min(e.Records.To, piece.To)}
 	isNamed := suspects.From < suspects.To && e.Reason != invalidTimestamp // these get another time in a smaller piece
 	if err := a.learnLimit(&f, e, isNamed); err != nil {
 		return err
@@ -107,7 +107,7 @@ func (a *attempt) countRefusal(records int64) {
 	a.refusedRun.records += records
 	a.refusedRun.hasPaused = false
 	if next := a.cursor.Position; a.refusedRun.records > records && next >= a.suspects.To {
-		a.suspects = Range{next, next + 1}
+		a.suspects = Range{From: next, To: next + 1}
 	}
 }
 

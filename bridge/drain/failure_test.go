@@ -139,7 +139,7 @@ func refuseAny(t *testing.T, named bool, poison []int64) func([]byte) error {
 				e := refusal("INVALID_RECORD")
 				e.Own = true
 				if named {
-					e.Records = Range{r.Offset, r.Offset + 1}
+					e.Records = Range{From: r.Offset, To: r.Offset + 1}
 				}
 				return e
 			}
@@ -194,7 +194,7 @@ func TestRefusedRange(t *testing.T) {
 		d := b.deliver(t, func(piece []byte) error {
 			if h, _ := batch.ParseHeader(piece); h.BaseOffset < 18 && h.NextOffset() > 13 {
 				e := refusal("INVALID_RECORD")
-				e.Records = Range{13, 18}
+				e.Records = Range{From: 13, To: 18}
 				return e
 			}
 			return nil
@@ -468,10 +468,10 @@ func TestRefusedForAnHour(t *testing.T) {
 		isNamed     bool
 		least, most int // quarantined records
 	}{
-		"all":                 {Range{0, 3000}, false, RefusedRunLong, 110},
-		"all, named":          {Range{0, 3000}, true, RefusedRunLong, 110},
-		"some in a row":       {Range{0, 40}, false, 40, 40},
-		"many among the good": {Range{1, 900}, true, 899, 899},
+		"all":                 {Range{From: 0, To: 3000}, false, RefusedRunLong, 110},
+		"all, named":          {Range{From: 0, To: 3000}, true, RefusedRunLong, 110},
+		"some in a row":       {Range{From: 0, To: 40}, false, 40, 40},
+		"many among the good": {Range{From: 1, To: 900}, true, 899, 899},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			q, end := &fakeQuarantine{}, time.Now().Add(time.Hour)

@@ -3,15 +3,8 @@ package drain
 import (
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 )
-
-// Fallback is a weaker way of working that the gateway uses because the upstream lacks a feature, or denies it.
-type Fallback struct {
-	Name   string `json:"name"`   // one of the constants below
-	Detail string `json:"detail"` // for people: the cause and its effect
-}
 
 // Names of fallbacks. docs/hosted.md has a row for each.
 const (
@@ -43,7 +36,7 @@ func (f *Fallbacks) Set(name, subject, detail string) (isNew bool) {
 	}
 	key := name + " " + subject
 	_, isKnown := f.all[key]
-	f.all[key] = Fallback{name, detail}
+	f.all[key] = Fallback{Name: name, Detail: detail}
 	return !isKnown
 }
 
@@ -62,14 +55,4 @@ func (f *Fallbacks) List() (list []Fallback) {
 		list = append(list, f.all[key])
 	}
 	return list
-}
-
-// FallbackNames returns the names of the uplink's fallbacks as a list for people, or "" if there are none.
-func (u *Uplink) FallbackNames() string {
-	var names []string
-	for _, f := range u.Fallbacks {
-		names = append(names, f.Name)
-	}
-	slices.Sort(names)
-	return strings.Join(slices.Compact(names), ", ")
 }

@@ -336,7 +336,7 @@ func TestMove(t *testing.T) {
 		old := b.sink.take()
 		log.grow(t, 5)
 		live := b.sink.take()
-		if unsent, err := b.Undrained(testPartition, 230); err != nil || !slices.Equal(unsent, []Range{{0, 200}, {200, 230}}) {
+		if unsent, err := b.Undrained(testPartition, 230); err != nil || !slices.Equal(unsent, []Range{{From: 0, To: 200}, {From: 200, To: 230}}) {
 			t.Errorf("before Move: got undrained ranges %v, %v", unsent, err)
 		}
 		moved := make(chan []Range)
@@ -350,7 +350,7 @@ func TestMove(t *testing.T) {
 		synctest.Wait()
 		b.answer(live)
 		b.answer(old)
-		if unsent, want := <-moved, []Range{{10, 200}, {210, 230}}; !slices.Equal(unsent, want) {
+		if unsent, want := <-moved, []Range{{From: 10, To: 200}, {From: 210, To: 230}}; !slices.Equal(unsent, want) {
 			t.Errorf("Move: got ranges %v, want %v", unsent, want)
 		}
 		wantBases(t, "behind the moved records", b.answerAll(), 230, 240)

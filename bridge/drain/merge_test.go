@@ -15,7 +15,7 @@ func wantPieces(t *testing.T, when string, sent []*sentBatch, want ...Range) {
 	t.Helper()
 	var got []Range
 	for _, s := range sent {
-		got = append(got, Range{s.base, s.next})
+		got = append(got, Range{From: s.base, To: s.next})
 	}
 	if !slices.Equal(got, want) {
 		t.Fatalf("%s: got pieces %v, want %v", when, got, want)
@@ -33,10 +33,10 @@ func TestRecordsAccumulateBehindPiecesInFlight(t *testing.T) {
 			log.append(t, 100)
 			inFlight = append(inFlight, b.sink.take()...)
 		}
-		wantPieces(t, "without a response", inFlight, Range{10, 11}, Range{11, 12})
+		wantPieces(t, "without a response", inFlight, Range{From: 10, To: 11}, Range{From: 11, To: 12})
 		b.answer(inFlight[:1])
 		inFlight = append(inFlight[1:], b.sink.take()...)
-		wantPieces(t, "after a response", inFlight, Range{11, 12}, Range{12, 30})
+		wantPieces(t, "after a response", inFlight, Range{From: 11, To: 12}, Range{From: 12, To: 30})
 
 		var full []*sentBatch
 		for i := 0; i < 1000 && len(full) == 0; i++ {
@@ -60,7 +60,7 @@ func TestRepeatedPiecesKeepTheirBoundaries(t *testing.T) {
 		log.grow(t, 3)
 		fail(first, errCut)
 		time.Sleep(time.Minute)
-		wantPieces(t, "after the failure", b.answerAll(), Range{0, 30}, Range{30, 60})
+		wantPieces(t, "after the failure", b.answerAll(), Range{From: 0, To: 30}, Range{From: 30, To: 60})
 	})
 }
 
@@ -80,7 +80,7 @@ func (l segmentedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, erro
 func TestPieceSpansSeveralReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrainOf(t, segmentedLog{newFakeLog(t, 0, 50)}, newFakeState(nil), Tenure{}, Config{Sink: mergingSink(64 << 10)})
-		wantPieces(t, "of 17 reads", b.answerAll(), Range{0, 500})
+		wantPieces(t, "of 17 reads", b.answerAll(), Range{From: 0, To: 500})
 	})
 }
 
@@ -94,7 +94,7 @@ func TestPieceWithOldAndNewRecordsIsOld(t *testing.T) {
 		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, Remembers: OldAfter}}
 		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: sink})
 		sent := b.sink.take()
-		wantPieces(t, "at the start", sent, Range{0, 20})
+		wantPieces(t, "at the start", sent, Range{From: 0, To: 20})
 		if last := sink.opened[len(sink.opened)-1]; !last.Old {
 			t.Errorf("the piece was sent after opening %+v, want a sender for old records", last)
 		}
@@ -109,7 +109,7 @@ func TestOldRecordsLeaveAfterLongLinger(t *testing.T) {
 		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, Remembers: OldAfter}}
 		b := startDrainWith(t, newFakeLog(t, 0, 2), nil, Tenure{}, Config{Sink: sink, Linger: linger})
 		time.Sleep(linger + time.Second)
-		wantPieces(t, "after the wait", b.answerAll(), Range{0, 20})
+		wantPieces(t, "after the wait", b.answerAll(), Range{From: 0, To: 20})
 	})
 }
 
@@ -119,7 +119,7 @@ func TestLoneSmallBatchIsCompressed(t *testing.T) {
 		log.append(t, 200, 200, 200, 200, 200) // the same value five times
 		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(8 << 10), CodecOf: func(string) metadata.Codec { return metadata.CodecSnappy }})
 		sent := b.sink.take()
-		wantPieces(t, "at the start", sent, Range{0, 5})
+		wantPieces(t, "at the start", sent, Range{From: 0, To: 5})
 		if h, err := batch.ParseHeader(sent[0].b); err != nil || h.Codec() != metadata.CodecSnappy {
 			t.Errorf("got codec %s, want snappy; error: %v", h.Codec(), err)
 		}

@@ -83,7 +83,7 @@ func (br *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 		if reason := br.poison[i]; reason != "" {
 			e := refuse(reason).(*Error)
 			if br.brokerLimits.reportsOffset {
-				e.Records = Range{h.BaseOffset + int64(len(all)), h.BaseOffset + int64(len(all)) + 1}
+				e.Records = Range{From: h.BaseOffset + int64(len(all)), To: h.BaseOffset + int64(len(all)) + 1}
 			}
 			return nil, e
 		}

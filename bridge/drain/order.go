@@ -56,12 +56,6 @@ type Skipped struct {
 	Records int64 `json:"records"`
 }
 
-// Range is a range of offsets: From to To-1.
-type Range struct {
-	From int64 `json:"from"`
-	To   int64 `json:"to"`
-}
-
 // Undrained returns the ranges of a partition's records below offset to that are still to be sent, in order.
 func (d *Drainer) Undrained(p metadata.PartitionID, to int64) ([]Range, error) {
 	part, err := d.find(p)
@@ -78,7 +72,7 @@ func (p *partition) undrained(to int64) (unsent []Range, inDoubt bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, f := range append(p.older[:len(p.older):len(p.older)], p.live) {
-		if r := (Range{f.view.Position, min(to, f.end)}); r.From < r.To {
+		if r := (Range{From: f.view.Position, To: min(to, f.end)}); r.From < r.To {
 			unsent = append(unsent, r)
 			inDoubt = inDoubt || f.view.InDoubt
 		}

@@ -21,14 +21,6 @@ type meter struct {
 
 type span struct{ at, records, bytes int64 }
 
-// Throughput has the records and bytes that were sent since Run, and their rates in the last 30 seconds.
-type Throughput struct {
-	Records          int64   `json:"records_drained"`
-	Bytes            int64   `json:"bytes_drained"`
-	RecordsPerSecond float64 `json:"records_per_second"`
-	BytesPerSecond   float64 `json:"bytes_per_second"`
-}
-
 func (m *meter) add(now time.Time, records, bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

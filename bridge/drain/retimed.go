@@ -38,13 +38,6 @@ func (a *attempt) delayedRecords(f *flight) int64 {
 	return int64(f.stamps.Delayed)
 }
 
-// Retimed counts the records that have lost their timestamps upstream, since an operator last dismissed that.
-type Retimed struct {
-	Records int64 `json:"records" msgpack:"n"`
-	// Streams has the numbers of the first 20 streams that were affected.
-	Streams map[string]int64 `json:"streams" msgpack:"s"`
-}
-
 const (
 	retimedKey = "retimed"
 	// maxRetimedStreams keeps the value below segstore.StateValueMax with the longest stream names.

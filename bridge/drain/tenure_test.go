@@ -383,7 +383,7 @@ func TestLostBeforeGap(t *testing.T) {
 			time.Sleep(time.Second)
 			for _, s := range sink.take() {
 				if s.base == 10 {
-					s.done(-1, &Error{Kind: Refused, Records: Range{s.base, s.next}, Err: errors.New("refused")})
+					s.done(-1, &Error{Kind: Refused, Records: Range{From: s.base, To: s.next}, Err: errors.New("refused")})
 					continue
 				}
 				taken = append(taken, s.base)

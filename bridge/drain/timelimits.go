@@ -47,7 +47,7 @@ type timeRejection struct {
 	reported   *TimeLimits   // Error.TimeLimits
 }
 
-func (t *Times) limits() TimeLimits { return TimeLimits{Age: t.AgeMax, Ahead: t.AheadMax} }
+func limitsOf(t Times) TimeLimits { return TimeLimits{Age: t.AgeMax, Ahead: t.AheadMax} }
 
 // kept returns the timestamps that records keep. now is upstream's time.
 func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
@@ -66,7 +66,7 @@ func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
 
 // dropOutdated forgets the limits if the topic's settings or upstream's time have changed. The caller holds l.mu.
 func (l *timeLimits) dropOutdated(traits *Traits) {
-	if l.settings != traits.Times.limits() || (l.clockAhead-traits.ClockAhead).Abs() >= clockTolerance {
+	if l.settings != limitsOf(traits.Times) || (l.clockAhead-traits.ClockAhead).Abs() >= clockTolerance {
 		l.learnedTimes = learnedTimes{}
 	}
 }
@@ -76,7 +76,7 @@ func (l *timeLimits) learn(r timeRejection, traits *Traits) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dropOutdated(traits)
-	l.at, l.settings, l.clockAhead = time.Now(), traits.Times.limits(), traits.ClockAhead
+	l.at, l.settings, l.clockAhead = time.Now(), limitsOf(traits.Times), traits.ClockAhead
 	switch known := traits.Times.AgeMax; {
 	case r.reported != nil:
 		l.Age, l.Ahead = r.withMargin(r.reported.Age), r.reported.Ahead

@@ -84,21 +84,6 @@ func (t *trend) hasRisen() bool {
 // staysHigh reports whether the backlog is above its low of two spans ago. So one span without growth ends no warning.
 func (t *trend) staysHigh() bool { return t.lows[trendSpans].backlog > t.lows[trendSpans-2].backlog }
 
-// Behind describes a partition whose backlog keeps growing. All values are means of the time in which it did.
-type Behind struct {
-	InPerSecond  float64 `json:"in_per_second"`  // records that were added to the backlog
-	OutPerSecond float64 `json:"out_per_second"` // records that the upstream acknowledged
-	InFlight     float64 `json:"in_flight"`      // records
-
-	// The shares of the drain's time, from 0 to 1. The rest was idle.
-	AwaitingAck float64 `json:"awaiting_ack"`
-	Paced       float64 `json:"paced"`     // held back by the limiter
-	Preparing   float64 `json:"preparing"` // reading, merging and compressing records, and saving the cursor
-	Retrying    float64 `json:"retrying"`  // between two attempts, or looking up the position
-
-	Failure string `json:"failure,omitempty"` // the last one in that time
-}
-
 // between returns the means between two moments.
 func between(from, to *totals) *Behind {
 	seconds := to.at.Sub(from.at).Seconds()

@@ -12,9 +12,6 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Doubt is the reason why records were sent without proof that they arrive exactly once and in order.
-type Doubt string
-
 // Values of Doubt. They are stored, and part of the status.
 const (
 	// DoubtUnknown: a lookup could not find out whether upstream has the records, so they were sent again.
@@ -32,42 +29,14 @@ const (
 	DoubtRecreated Doubt = "topic_recreated"
 )
 
-// Unproven is a range of records that may arrive upstream twice, or after newer ones.
-type Unproven struct {
-	Stream    string `json:"stream" msgpack:"s"` // the log's name at that time; see metadata.Origin
-	Partition int32  `json:"partition" msgpack:"p"`
-	First     int64  `json:"first" msgpack:"f"` // offsets in that log, both inclusive
-	Last      int64  `json:"last" msgpack:"l"`
-	Doubt     Doubt  `json:"reason" msgpack:"d"`
-}
-
-// Records returns the number of records in the range.
-func (u Unproven) Records() int64 { return u.Last + 1 - u.First }
-
 // isLike reports whether two ranges differ only in their offsets.
-func (u Unproven) isLike(o Unproven) bool {
+func isLike(u, o Unproven) bool {
 	return u.Stream == o.Stream && u.Partition == o.Partition && u.Doubt == o.Doubt
 }
 
 // touches reports whether two ranges are alike, and have no record between them.
-func (u Unproven) touches(o Unproven) bool {
-	return u.isLike(o) && u.First <= o.Last+1 && o.First <= u.Last+1
-}
-
-// UnprovenList is what a gateway has sent without proof since an operator last dismissed it.
-type UnprovenList struct {
-	Ranges []Unproven `json:"ranges" msgpack:"r"` // the newest last
-	// Unlisted is the number of records in older ranges, for which the list has no room.
-	Unlisted int64 `json:"records_unlisted,omitempty" msgpack:"u,omitempty"`
-}
-
-// Records returns how many records may be affected at most.
-func (l UnprovenList) Records() int64 {
-	n := l.Unlisted
-	for _, u := range l.Ranges {
-		n += u.Records()
-	}
-	return n
+func touches(u, o Unproven) bool {
+	return isLike(u, o) && u.First <= o.Last+1 && o.First <= u.Last+1
 }
 
 const (
@@ -93,9 +62,9 @@ func AddUnproven(state State, u Unproven) error {
 	unprovenMu.Lock()
 	defer unprovenMu.Unlock()
 	l := LoadUnproven(state)
-	i := slices.IndexFunc(l.Ranges, u.touches)
+	i := slices.IndexFunc(l.Ranges, func(o Unproven) bool { return touches(u, o) })
 	if i < 0 && len(l.Ranges) >= maxUnproven {
-		i = slices.IndexFunc(l.Ranges, u.isLike) // rather count the records between two ranges than lose the offsets of one
+		i = slices.IndexFunc(l.Ranges, func(o Unproven) bool { return isLike(u, o) }) // rather count the records between two ranges than lose the offsets of one
 	}
 	if i >= 0 {
 		known := l.Ranges[i]

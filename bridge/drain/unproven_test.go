@@ -21,9 +21,9 @@ func TestOrphanReportsUnprovenRecords(t *testing.T) {
 		want   []Range
 	}{
 		"all acknowledged":      {Tenure{Epoch: 1, Seed: 7}, 60, nil},
-		"unacknowledged end":    {Tenure{Epoch: 1, Seed: 7}, 50, []Range{{50, 60}}},
-		"tenure not in cursor":  {Tenure{Epoch: 0, Seed: 7}, 60, []Range{{40, 60}}},
-		"partly drained before": {Tenure{Epoch: 1, Seed: 7}, 0, []Range{{10, 60}}},
+		"unacknowledged end":    {Tenure{Epoch: 1, Seed: 7}, 50, []Range{{From: 50, To: 60}}},
+		"tenure not in cursor":  {Tenure{Epoch: 0, Seed: 7}, 60, []Range{{From: 40, To: 60}}},
+		"partly drained before": {Tenure{Epoch: 1, Seed: 7}, 0, []Range{{From: 10, To: 60}}},
 		"standalone gateway":    {Tenure{Epoch: 1, Alone: true}, 0, nil},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -44,7 +44,7 @@ func TestOrphanReportsUnprovenRecords(t *testing.T) {
 			synctest.Wait()
 			var got []Range
 			for _, u := range LoadUnproven(state).Ranges {
-				got = append(got, Range{u.First, u.Last + 1})
+				got = append(got, Range{From: u.First, To: u.Last + 1})
 			}
 			if !slices.Equal(got, c.want) {
 				t.Errorf("got reports %v, want %v", got, c.want)

@@ -127,7 +127,7 @@ func (w *writer) add(piece *Piece) error {
 	w.p.NextOffset = piece.Next
 	if piece.Lost != "" {
 		if len(w.p.Lost) < lostMax {
-			w.p.Lost = append(w.p.Lost, Span{piece.First, piece.Next - 1, piece.Lost})
+			w.p.Lost = append(w.p.Lost, Span{FirstOffset: piece.First, LastOffset: piece.Next - 1, Cause: piece.Lost})
 		}
 		return nil
 	}

@@ -122,7 +122,7 @@ func (g *gateway) Export(ctx context.Context, _ Query, give func(*Piece) error) 
 				if pieces++; pieces == g.fail {
 					return errPulled
 				}
-				p.Origin = Origin{"plant-7", "gateway-1", "01"}
+				p.Origin = Origin{Site: "plant-7", Gateway: "gateway-1", Store: "01"}
 				return give(p)
 			})
 			if err != nil {

@@ -29,24 +29,6 @@ type Importer interface {
 	Import(ctx context.Context, c Chunk) (ImportResult, error)
 }
 
-// Chunk is a part of a partition in an export.
-type Chunk struct {
-	Export    string // the export's id
-	Origin    Origin
-	Partition metadata.PartitionID
-	From      int64  // records below this offset were imported before
-	Drained   []Span // records that are not imported
-	Batches   []byte // the last one may be incomplete
-}
-
-// ImportResult is the result of importing a chunk.
-type ImportResult struct {
-	Bytes   int64 `json:"bytes"`       // size of the complete batches
-	Next    int64 `json:"next_offset"` // the last offset plus 1
-	Records int64 `json:"records"`     // number of new records
-	Before  int64 `json:"before"`      // number of records that were imported before
-}
-
 // ErrDamaged is returned if a file does not have the checksum in the manifest.
 var ErrDamaged = errors.New("the file is damaged: copy it again")
 

@@ -35,13 +35,6 @@ const (
 	Done    Move = "done"    // the gateway's drain skips them
 )
 
-// Origin identifies the gateway that exported the records.
-type Origin struct {
-	Site    string `json:"site"`
-	Gateway string `json:"gateway"`
-	Store   string `json:"store,omitempty"` // the id of its data folder
-}
-
 // Manifest lists the partitions and files of an export. Its JSON is an interface:
 // fields are added, never renamed.
 type Manifest struct {
@@ -74,13 +67,6 @@ type Partition struct {
 	// after its answer.
 	Move  Move    `json:"move,omitempty"`
 	Files []*File `json:"files"`
-}
-
-// Span is a range of offsets.
-type Span struct {
-	FirstOffset int64  `json:"first_offset"`
-	LastOffset  int64  `json:"last_offset"`
-	Cause       string `json:"cause,omitempty"`
 }
 
 // Covers reports whether one of the ranges contains offset.

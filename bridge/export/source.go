@@ -7,6 +7,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -25,39 +26,6 @@ type Source interface {
 
 // Undrained in Query.From stands for the first record that is not at the centre.
 const Undrained = -1
-
-// Query selects records to export.
-type Query struct {
-	Stream string `json:"stream"` // "" for every stream
-	From   int64  `json:"from"`   // offset, or Undrained
-	To     int64  `json:"to"`     // the last offset plus 1; 0 for the high watermark
-	Move   bool   `json:"move"`   // the drain shall skip the records
-}
-
-// Piece is a part of a partition: complete batches, or a range that can't be read.
-type Piece struct {
-	Origin      Origin
-	Partition   metadata.PartitionID
-	First, Next int64 // offsets First to Next-1
-	Records     int64
-	Batches     []byte
-	Lost        string // why the range can't be read; "" if it can
-	SiteOnly    bool   // the stream is not drained
-}
-
-// MoveOrder makes the drain skip the exported records of a partition: all below offset To.
-type MoveOrder struct {
-	Store     string               `json:"store"`  // ID of the data folder
-	Export    string               `json:"export"` // ID of the export
-	Partition metadata.PartitionID `json:"partition"`
-	To        int64                `json:"to"`
-}
-
-// MoveResult is the result of a MoveOrder.
-type MoveResult struct {
-	Skipped []drain.Range `json:"left"`     // records that the drain skips
-	InDoubt bool          `json:"in_doubt"` // the first of them may be at the centre
-}
 
 // Log is the log of one partition. segstore.Log implements it.
 type Log interface {
@@ -88,7 +56,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, 
 		case err != nil:
 			return err
 		default:
-			if err := p.add(read, in.To, shaper, codec); err != nil {
+			if err := addToPiece(&p, read, in.To, shaper, codec); err != nil {
 				return err
 			}
 			batches = p.Batches
@@ -104,8 +72,8 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, 
 	return nil
 }
 
-// add appends the batches in read to p, up to offset to. It leaves out records that p already has.
-func (p *Piece) add(read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
+// addToPiece appends the batches in read to p, up to offset to. It leaves out records that p already has.
+func addToPiece(p *Piece, read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
 	for len(read) > 0 {
 		h, one, rest, err := batch.Cut(read)
 		from, next := max(h.BaseOffset, p.Next), min(h.NextOffset(), to)
@@ -129,3 +97,15 @@ func (p *Piece) add(read []byte, to int64, shaper *rebatch.Shaper, codec metadat
 	}
 	return nil
 }
+
+// These types are declared in package transfer, which clients of the admin API import.
+type (
+	Chunk        = transfer.Chunk
+	ImportResult = transfer.ImportResult
+	MoveOrder    = transfer.MoveOrder
+	MoveResult   = transfer.MoveResult
+	Origin       = transfer.Origin
+	Piece        = transfer.Piece
+	Query        = transfer.Query
+	Span         = transfer.Span
+)

@@ -7,19 +7,8 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/status"
 )
-
-// Device is an MQTT client that is connected to this gateway, or that has a session and is away.
-type Device struct {
-	Client    string    `json:"client"`
-	User      string    `json:"user,omitempty"`
-	Address   string    `json:"address,omitempty"`
-	Connected bool      `json:"connected"`
-	Seen      time.Time `json:"seen,omitzero"` // last packet, or end of the last connection; zero if that is not known
-	Messages  int64     `json:"messages"`      // received on this connection
-	QoS       []int     `json:"qos,omitempty"` // levels of these messages, ascending
-	Rate      float64   `json:"rate"`          // messages a second, over about the last minute
-}
 
 // activity has the numbers of a connection that Devices reads. Only the goroutine that has the connection changes them. It
 // updates the atomic ones once for all packets of a read, since thousands of messages a second are counted.
@@ -110,3 +99,6 @@ func (c *conn) device(now time.Time) Device {
 	return Device{Client: c.client, User: c.user, Address: c.address(), Connected: true, Messages: c.activity.messages.Load(),
 		QoS: c.activity.qos(), Rate: c.activity.rate(elapsed), Seen: now.Add(time.Duration(c.activity.seen.Load()) - elapsed).UTC()}
 }
+
+// Device is declared in package status, which clients of the admin API import.
+type Device = status.Device

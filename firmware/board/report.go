@@ -13,88 +13,6 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Report is the state of a board. Values that the board does not report are left out.
-// Scripts read its JSON, also as a part of the gateway's status.
-type Report struct {
-	Model        string        `json:"model,omitempty"`
-	Serial       string        `json:"serial,omitempty"`
-	Temperatures []Temperature `json:"temperatures,omitempty"`
-	Supply       *Supply       `json:"supply,omitempty"` // nil if the voltage is not measured
-	Disks        []Disk        `json:"disks"`
-
-	bootID string
-	uptime float64 // seconds since boot; setting the clock does not change it
-}
-
-// Temperature is one sensor.
-type Temperature struct {
-	Zone    string  `json:"zone"` // thermal_zone0
-	Type    string  `json:"type"` // cpu-thermal
-	Celsius float64 `json:"celsius"`
-}
-
-// Supply is the state of a Raspberry Pi's supply voltage.
-type Supply struct {
-	UnderVoltage     bool `json:"under_voltage"`
-	UnderVoltageOnce bool `json:"under_voltage_once"` // since the agent was started
-}
-
-// Kinds of disks.
-const (
-	SD    = "SD"
-	EMMC  = "eMMC"
-	Other = "other" // USB, NVMe, SATA, virtio
-)
-
-// Use of an eMMC's spare blocks (pre_eol_info).
-const (
-	PreEOLNormal  = "normal"
-	PreEOLWarning = "warning" // 80 % are used
-	PreEOLUrgent  = "urgent"  // 90 % are used
-)
-
-// Disk is a block device, usually the card.
-type Disk struct {
-	Device string `json:"device"` // mmcblk0, nvme0n1
-	Kind   string `json:"kind"`
-	Bytes  int64  `json:"bytes"`
-	Stick  bool   `json:"usb_stick,omitempty"` // removable and on USB: a stick, or a card in a reader
-	CID    string `json:"cid,omitempty"`       // the card's identification register
-	Name   string `json:"name,omitempty"`
-	Serial string `json:"serial,omitempty"`
-	// LifeA and LifeB are how much of its life an eMMC has used, for its two kinds of
-	// memory, rounded up to tens. 110 is more than its life; 0 is unknown.
-	LifeA  int    `json:"life_used_a_percent,omitempty"`
-	LifeB  int    `json:"life_used_b_percent,omitempty"`
-	PreEOL string `json:"pre_eol,omitempty"`
-	// WriteProtected: the kernel refuses writes. The card's lock is on, or the card is
-	// worn out and has become read-only.
-	WriteProtected bool  `json:"write_protected,omitempty"`
-	BytesWritten   int64 `json:"bytes_written_since_boot"`
-	// WrittenTotal is the total, and Recent has the bytes of the last one to two days of
-	// running. Wear.Count sets both.
-	WrittenTotal int64    `json:"bytes_written_counted,omitempty"`
-	Recent       *Written `json:"written_lately,omitempty"`
-}
-
-// ID returns a name that never changes, for the records of its wear. It is "" if the disk
-// has neither a CID nor a serial number.
-func (d *Disk) ID() string {
-	switch {
-	case d.CID != "":
-		return "cid-" + d.CID
-	case d.Serial != "":
-		return "serial-" + d.Name + "-" + d.Serial
-	}
-	return ""
-}
-
-// IsCard reports whether the disk is flash of little endurance: an SD card, an eMMC or a USB stick.
-func (d *Disk) IsCard() bool { return d.Kind == SD || d.Kind == EMMC || d.Stick }
-
-// LifeUsed returns the greater of LifeA and LifeB.
-func (d *Disk) LifeUsed() int { return max(d.LifeA, d.LifeB) }
-
 // ReadReport returns the state of the board. It reads some tens of small files of the kernel, and
 // needs no special rights. Only tests use another root than "/".
 func ReadReport(root string) *Report {
@@ -102,14 +20,14 @@ func ReadReport(root string) *Report {
 		Model:  cmp.Or(read(root, "proc/device-tree/model"), read(root, "sys/class/dmi/id/product_name")),
 		Serial: read(root, "proc/device-tree/serial-number"),
 		Disks:  []Disk{},
-		bootID: read(root, "proc/sys/kernel/random/boot_id"),
+		BootID: read(root, "proc/sys/kernel/random/boot_id"),
 	}
-	_, _ = fmt.Sscan(read(root, "proc/uptime"), &r.uptime) // the kernel always has this file
+	_, _ = fmt.Sscan(read(root, "proc/uptime"), &r.Uptime) // the kernel always has this file
 	for _, zone := range entries(root, "sys/class/thermal/thermal_zone*") {
 		milli, err := strconv.Atoi(read(zone, "temp"))
 		celsius := float64(milli) / 1000
 		if err == nil && math.Abs(celsius) < celsiusMax {
-			r.Temperatures = append(r.Temperatures, Temperature{filepath.Base(zone), read(zone, "type"), celsius})
+			r.Temperatures = append(r.Temperatures, Temperature{Zone: filepath.Base(zone), Type: read(zone, "type"), Celsius: celsius})
 		}
 	}
 	for _, monitor := range entries(root, "sys/class/hwmon/*") {

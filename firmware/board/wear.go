@@ -1,26 +1,6 @@
 package board
 
-// Written is how much was written to a disk.
-type Written struct {
-	Seconds float64 `json:"seconds"` // of running
-	Bytes   int64   `json:"bytes"`
-	Journal int64   `json:"journal_bytes"` // the journal's part of Bytes
-}
-
-const (
-	daySeconds = 24 * 60 * 60
-	// projectMin is how long a disk must be counted before PerDay is known. An import, or
-	// the first replicas of a new gateway, should cause no warning.
-	projectMin = daySeconds / 4
-)
-
-// PerDay returns the bytes per day at this rate, and -1 while it is unknown.
-func (w *Written) PerDay() float64 {
-	if w == nil || w.Seconds < projectMin {
-		return -1
-	}
-	return float64(w.Bytes) * daySeconds / w.Seconds
-}
+const daySeconds = 24 * 60 * 60
 
 // Wear counts the bytes that were written to a disk in this gateway, over all boots. SD cards
 // don't report their wear, so this is the only measure of it.
@@ -51,20 +31,20 @@ type count struct {
 // inserted again, and its count began at zero. Bytes written after the last call of a
 // boot are not counted: about a minute's.
 func (w *Wear) Count(d *Disk, r *Report, journal int64) {
-	if r.bootID != w.Boot {
-		w.Boot, w.SinceBoot, w.Up = r.bootID, 0, 0
+	if r.BootID != w.Boot {
+		w.Boot, w.SinceBoot, w.Up = r.BootID, 0, 0
 	}
 	if d.BytesWritten < w.SinceBoot {
 		w.SinceBoot = 0
 	}
 	w.Bytes += d.BytesWritten - w.SinceBoot
-	w.Age += r.uptime - w.Up
+	w.Age += r.Uptime - w.Up
 	w.Own += journal
-	w.SinceBoot, w.Up = d.BytesWritten, r.uptime
+	w.SinceBoot, w.Up = d.BytesWritten, r.Uptime
 	if w.Age-w.Days[1].Age >= daySeconds {
 		w.Days = [2]count{w.Days[1], w.count}
 	}
 	from := w.Days[0]
 	d.WrittenTotal = w.Bytes
-	d.Recent = &Written{w.Age - from.Age, w.Bytes - from.Bytes, w.Own - from.Own}
+	d.Recent = &Written{Seconds: w.Age - from.Age, Bytes: w.Bytes - from.Bytes, Journal: w.Own - from.Own}
 }

@@ -23,7 +23,7 @@ func TestWearCountsEachByteOnce(t *testing.T) {
 				}
 				since, want = since+written, want+written
 				d := Disk{BytesWritten: since}
-				w.Count(&d, &Report{bootID: string(rune('a' + boot)), uptime: float64(call)}, written/2)
+				w.Count(&d, &Report{BootID: string(rune('a' + boot)), Uptime: float64(call)}, written/2)
 				if d.WrittenTotal != want {
 					t.Fatalf("seed %d: got %d bytes, want %d", seed, d.WrittenTotal, want)
 				}
@@ -43,7 +43,7 @@ func TestWearOfSteadyLoad(t *testing.T) {
 		}
 		written, hours = written+perHour/4, hours+0.25
 		d := Disk{BytesWritten: int64(written)}
-		w.Count(&d, &Report{bootID: string(boot), uptime: hours * hour}, perHour/8)
+		w.Count(&d, &Report{BootID: string(boot), Uptime: hours * hour}, perHour/8)
 		l := d.Recent
 		if all, own := float64(l.Bytes)/l.Seconds*hour, float64(l.Journal)/l.Seconds*hour; math.Abs(all-perHour) > 1 || math.Abs(own-perHour/2) > 1 {
 			t.Fatalf("call %d: got %+v, which is %.1f and %.1f bytes per hour, want %d and %d", call, l, all, own, perHour, perHour/2)

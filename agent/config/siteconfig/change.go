@@ -1,47 +1,16 @@
 package siteconfig
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
-	"time"
 
+	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/transport/sitekey"
 )
-
-// Change is a signed change of the settings, made without the site's document. It has no contents of files.
-type Change struct {
-	Site     string        `json:"site"`     // its name
-	Revision int64         `json:"revision"` // the time of the signature, in Unix seconds
-	Trial    time.Duration `json:"trial"`
-	Force    bool          `json:"force,omitempty"` // the site only has to read commands again
-
-	Whole *Document `json:"whole,omitempty"` // its Text and Files replace all settings; nil if they stay
-	Steps []Step    `json:"steps,omitempty"`
-
-	Signature string `json:"signature,omitempty"`
-}
-
-const changeContext = "cistern settings change 1"
-
-func (c Change) message() []byte {
-	c.Signature = ""
-	b, _ := json.Marshal(c) // it has only strings and numbers
-	return b
-}
-
-// Verify returns the operator who has signed the change for the site with this name, or an error.
-func (c *Change) Verify(operators operator.PublicKeys, site string) (operator.PublicKey, error) {
-	by, err := operators.Verify(changeContext, c.message(), c.Signature)
-	if err == nil && c.Site != site {
-		err = fmt.Errorf("signed for the site %q", c.Site)
-	}
-	return by, err
-}
 
 // Order is a Change on its way through the centre.
 type Order struct {
@@ -98,8 +67,8 @@ func (o *Order) addFile(f File) {
 
 // Seal signs the order, and returns it encrypted.
 func (o *Order) Seal(by *operator.Key, siteKey sitekey.Key) ([]byte, error) {
-	o.Signature = by.Sign(changeContext, o.message())
-	packed, err := pack(o)
+	o.Sign(by)
+	packed, err := configdata.Compress(o)
 	return siteKey.Seal(packed), err
 }
 
@@ -108,16 +77,10 @@ func OpenOrder(sealed []byte, keys []sitekey.Key) (*Order, error) {
 	for _, k := range keys {
 		if packed, ok := k.Open(sealed); ok {
 			o := new(Order)
-			return o, unpack(packed, o)
+			return o, configdata.Decompress(packed, o)
 		}
 	}
 	return nil, errors.New("it is not encrypted with a key of this site: check --key-file")
-}
-
-// Derivation is the proof of a document that the site has made from changes. It takes the place of the document's signature.
-type Derivation struct {
-	Base    *Document `json:"base,omitempty"` // confirmed, signed, without contents; nil for no settings
-	Changes []Change  `json:"changes"`        // in their order; only the first may have Whole
 }
 
 // changesMax limits the changes of a Derivation. Each costs every gateway a check of its signature.
@@ -134,7 +97,7 @@ func (o *Order) Derive(site string, from *Document) (*Document, error) {
 		v.Base = from.WithoutContent()
 	}
 	v.Changes = append(v.Changes, o.Change)
-	draft, err := v.draft()
+	draft, err := draftOf(v)
 	if err != nil {
 		return nil, err
 	}
@@ -144,8 +107,8 @@ func (o *Order) Derive(site string, from *Document) (*Document, error) {
 	return d, err
 }
 
-// draft returns the base with the changes.
-func (v *Derivation) draft() (d *Draft, err error) {
+// draftOf returns the base with the changes.
+func draftOf(v *Derivation) (d *Draft, err error) {
 	if len(v.Changes) > changesMax {
 		return nil, fmt.Errorf("the site takes %d single changes in a row: send all settings with `cistern config apply`", changesMax)
 	}
@@ -164,19 +127,16 @@ func (v *Derivation) draft() (d *Draft, err error) {
 	return d, err
 }
 
-// Last returns the latest change. The derivation must be valid.
-func (v *Derivation) Last() *Change { return &v.Changes[len(v.Changes)-1] }
-
-// verify returns an error unless d is the result of the derivation, and operators have signed all its parts.
-func (v *Derivation) verify(d *Document, operators operator.PublicKeys) error {
+// verifyDerivation returns an error unless d is the result of the derivation, and operators have signed all its parts.
+func verifyDerivation(v *Derivation, d *Document, operators operator.PublicKeys) error {
 	var revision int64
 	if b := v.Base; b != nil {
-		if b.Derived != nil || !b.Confirmed || b.Site != d.Site || b.Verify(operators) != nil {
+		if b.Derived != nil || !b.Confirmed || b.Site != d.Site || Verify(b, operators) != nil {
 			return operator.ErrSignature
 		}
 		revision = b.Revision
 	}
-	draft, err := v.draft()
+	draft, err := draftOf(v)
 	if err != nil || len(v.Changes) == 0 || d.Revision != v.Last().Revision || d.Trial != v.Last().Trial {
 		return operator.ErrSignature
 	}
@@ -196,47 +156,16 @@ func (v *Derivation) verify(d *Document, operators operator.PublicKeys) error {
 func hasSameValues(a, b *Document) bool {
 	x, errX := Edit(a)
 	y, errY := Edit(b)
-	return errX == nil && errY == nil && reflect.DeepEqual(x.values, y.values) && maps.EqualFunc(a.Files, b.Files, isSameFile)
+	return errX == nil && errY == nil && reflect.DeepEqual(x.values, y.values) && maps.EqualFunc(a.Files, b.Files, configdata.IsSameFile)
 }
 
-// Continues reports whether a valid document leaves out nothing of an older confirmed one, which may be nil. Otherwise a stolen
-// gateway could apply an operator's change to old settings, or to none.
-func (d *Document) Continues(confirmed *Document) bool {
-	v := d.Derived
-	if v == nil || confirmed == nil || v.Base != nil && v.Base.Revision >= confirmed.Revision {
-		return true
+// Verify returns an error if d is not signed by one of the operators. Without operators, every document is valid.
+func Verify(d *Document, operators operator.PublicKeys) error {
+	if len(operators) == 0 {
+		return nil
 	}
-	if v.Changes[0].Whole != nil && v.Changes[0].Revision >= confirmed.Revision {
-		return true
+	if d.Derived != nil {
+		return verifyDerivation(d.Derived, d, operators)
 	}
-	was := confirmed.Derived
-	return was != nil && baseRevision(was) == baseRevision(v) && len(was.Changes) <= len(v.Changes) &&
-		slices.EqualFunc(was.Changes, v.Changes[:len(was.Changes)], func(a, b Change) bool { return a.Signature == b.Signature })
+	return d.VerifySignature(operators)
 }
-
-func baseRevision(v *Derivation) int64 {
-	if v.Base == nil {
-		return 0
-	}
-	return v.Base.Revision
-}
-
-// Has reports whether a change is part of the document, which may be nil.
-func (d *Document) Has(c *Change) bool {
-	return d != nil && d.Derived != nil && slices.ContainsFunc(d.Derived.Changes, func(x Change) bool { return x.Signature == c.Signature })
-}
-
-// Outcome is the state of a Change at its site.
-type Outcome struct {
-	Revision int64  `json:"revision"`
-	State    string `json:"state"`
-	Reason   string `json:"reason,omitempty"`
-}
-
-// Values of Outcome.State.
-const (
-	OnTrial    = "on trial"
-	Kept       = "kept"
-	TakenBack  = "taken back"
-	NotAllowed = "refused"
-)

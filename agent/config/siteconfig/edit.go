@@ -15,6 +15,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/textfile"
 )
 
@@ -73,14 +74,6 @@ func (d *Draft) Set(path, value string) error {
 	return d.apply(step)
 }
 
-// Step is a call of Set or Unset. Its effect must be the same in all versions: gateways check a Derivation by repeating it.
-type Step struct {
-	Path  string `json:"path"`
-	Value string `json:"value,omitempty"` // with File: its name
-	File  *File  `json:"file,omitempty"`
-	Unset bool   `json:"unset,omitempty"`
-}
-
 // newStep returns the step for Set. It reads the file that the value names.
 func newStep(path, value string) (Step, error) {
 	key := path[strings.LastIndex(path, ".")+1:]
@@ -88,11 +81,11 @@ func newStep(path, value string) (Step, error) {
 	if name == "" || !config.IsFileKey(key) {
 		return Step{Path: path, Value: value}, nil
 	}
-	content, err := textfile.Read(name, plainBytesMax)
+	content, err := textfile.Read(name, configdata.MaxPlainBytes)
 	if err != nil {
 		return Step{}, fmt.Errorf("%s: %w", path, err)
 	}
-	return Step{Path: path, Value: portableName(name), File: new(NewFile(content))}, nil
+	return Step{Path: path, Value: portableName(name), File: new(configdata.NewFile(content))}, nil
 }
 
 func (d *Draft) apply(s Step) error {
@@ -286,7 +279,7 @@ func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 	if !filepath.IsAbs(path) {
 		full = filepath.Join(from.dir, path)
 	}
-	content, err := textfile.Read(full, plainBytesMax)
+	content, err := textfile.Read(full, configdata.MaxPlainBytes)
 	switch isMissing := errors.Is(err, os.ErrNotExist); {
 	case isMissing && isKnown:
 		return d.nameFile(name, known), nil
@@ -295,7 +288,7 @@ func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 	case err != nil:
 		return "", err
 	}
-	return d.nameFile(portableName(path), NewFile(content)), nil
+	return d.nameFile(portableName(path), configdata.NewFile(content)), nil
 }
 
 // portableName returns the base of a path, changed to match validFileName.
@@ -363,7 +356,7 @@ func fileKeys(at string, v any) (all []fileKey) {
 func join(table, key string) string { return strings.TrimPrefix(table+"."+key, ".") }
 
 // Streams returns the keys that the document sets, for each of its streams. The document may be nil.
-func (d *Document) Streams() map[string]map[string]any {
+func Streams(d *Document) map[string]map[string]any {
 	all := map[string]map[string]any{}
 	if d == nil {
 		return all
@@ -380,7 +373,7 @@ func (d *Document) Streams() map[string]map[string]any {
 // ChangedOptions returns the names of the options that differ between two documents, sorted. A list of tables counts as one option,
 // except for streams. Either document may be nil.
 func ChangedOptions(a, b *Document) (names []string) {
-	before, after := a.options(), b.options()
+	before, after := optionsOf(a), optionsOf(b)
 	for _, name := range slices.Concat(slices.Collect(maps.Keys(before)), slices.Collect(maps.Keys(after))) {
 		if !reflect.DeepEqual(before[name], after[name]) {
 			names = append(names, name)
@@ -390,8 +383,8 @@ func ChangedOptions(a, b *Document) (names []string) {
 	return slices.Compact(names)
 }
 
-// options returns the values of a document by their paths, with checksums in place of the names of files.
-func (d *Document) options() map[string]any {
+// optionsOf returns the values of a document by their paths, with checksums in place of the names of files.
+func optionsOf(d *Document) map[string]any {
 	if d == nil {
 		return nil
 	}
@@ -408,7 +401,7 @@ func (d *Document) options() map[string]any {
 			all[fmt.Sprint(name)] = config.IgnoreLocalKey
 		}
 	}
-	for name, stream := range d.Streams() {
+	for name, stream := range Streams(d) {
 		maps.Copy(all, config.Flatten("stream."+name, stream))
 	}
 	return all

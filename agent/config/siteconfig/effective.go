@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/textfile"
 )
 
@@ -218,12 +219,6 @@ func (c *changer) errorAt(path, hint, problem string) error {
 	return errs
 }
 
-// Snapshot is the part of a gateway's effective configuration that applies to its whole site, with the files that it names.
-type Snapshot struct {
-	Text  string            `json:"text"` // TOML; each path is SnapshotDir and a name in Files
-	Files map[string][]byte `json:"files"`
-}
-
 // SnapshotDir begins the paths in a Snapshot.
 const SnapshotDir = "files/"
 
@@ -256,7 +251,7 @@ func NewSnapshot(l config.Layers, data string) (*Snapshot, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", o.Path, err)
 		}
-		options[i].Value, options[i].Written = SnapshotDir+files.nameFile(portableName(path), NewFile(content)), nil
+		options[i].Value, options[i].Written = SnapshotDir+files.nameFile(portableName(path), configdata.NewFile(content)), nil
 	}
 	s := &Snapshot{Text: format(options, nil), Files: map[string][]byte{}}
 	for name, f := range files.files {
@@ -268,11 +263,11 @@ func NewSnapshot(l config.Layers, data string) (*Snapshot, error) {
 // Restore makes the changes that lead from the snapshot current, which is that of the gateway with the layers l, to want. As with
 // Edit, the site config only gets the options that differ. file names want.Text in errors, which are config.Errors.
 func (d *Draft) Restore(l config.Layers, current, want *Snapshot, file string) error {
-	before, err := current.values(config.SiteConfigName)
+	before, err := snapshotValues(current, config.SiteConfigName)
 	if err != nil {
 		return err
 	}
-	after, err := want.values(file)
+	after, err := snapshotValues(want, file)
 	if err != nil {
 		return err
 	}
@@ -281,16 +276,16 @@ func (d *Draft) Restore(l config.Layers, current, want *Snapshot, file string) e
 		if !ok {
 			return File{}, fmt.Errorf("the backup has no file %q", SnapshotDir+filepath.Base(path))
 		}
-		return NewFile(content), nil
+		return configdata.NewFile(content), nil
 	}})
 }
 
 // values parses the text. Each path begins with the checksum of its file, so that equal values mean equal files.
-func (s *Snapshot) values(file string) (map[string]any, error) {
+func snapshotValues(s *Snapshot, file string) (map[string]any, error) {
 	values, err := config.ParseValues(file, []byte(s.Text))
 	for _, k := range fileKeys("", values) {
 		name := filepath.Base(k.path)
-		k.table[k.key] = checksum(s.Files[name]) + "/" + name
+		k.table[k.key] = configdata.Checksum(s.Files[name]) + "/" + name
 	}
 	return values, err
 }

@@ -73,7 +73,7 @@ func (g *gateway) change(do func(d *Draft, l config.Layers) error) error {
 		return err
 	}
 	g.document = document(g.t, d, 1)
-	return g.document.write(filepath.Join(g.sources.Data, filesDir), "")
+	return writeDocument(g.document, filepath.Join(g.sources.Data, filesDir), "")
 }
 
 // edit replaces texts in the editor. The pairs are as for strings.NewReplacer; "END" stands for the end.

@@ -15,6 +15,7 @@ import (
 	"sync"
 
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/sys"
 	"cistern/segstore/vfs"
@@ -28,29 +29,9 @@ const (
 	trialDir   = "settings.new"
 	formerDir  = config.CommittedConfigDir // so that a rollback needs no free space
 	textFile   = config.SiteConfigFile
-	triesMax   = 3 // for a confirmed document that does not work on this gateway
 	hotKey     = "log.level"
 	endedEarly = "the gateway ended during the trial"
 )
-
-// State is what a gateway stores about the site's settings.
-type State struct {
-	Current *Document `json:"current,omitempty"` // the last confirmed document that works here; nil: none
-	Trial   *Document `json:"trial,omitempty"`   // on trial instead of Current
-	Started bool      `json:"started,omitempty"` // a process has begun to run Trial
-	Refused *Refusal  `json:"refused,omitempty"` // nil after a later document was accepted
-}
-
-// Refusal is the reason why a gateway has returned to its former settings.
-type Refusal struct {
-	Site      string `json:"site,omitempty"`
-	Revision  int64  `json:"revision"`
-	Confirmed bool   `json:"confirmed"` // the other gateways use this revision
-	Tries     int    `json:"tries"`
-	Reason    string `json:"reason"`
-	// Restarts is set from the rollback until the restart that it needs. Any other start may follow a repair.
-	Restarts bool `json:"restarts,omitempty"`
-}
 
 // Folder keeps the site's settings in a gateway's data folder, and applies them to its configuration. It allows
 // concurrent calls.
@@ -113,7 +94,7 @@ func (f *Folder) recoverState() (State, error) {
 		for _, e := range entries {
 			content, readErr := os.ReadFile(filepath.Join(f.path(dir), e.Name()))
 			err = errors.Join(err, readErr)
-			d.Files[e.Name()] = NewFile(content)
+			d.Files[e.Name()] = configdata.NewFile(content)
 		}
 		d.Text = string(d.Files[textFile].Content)
 		delete(d.Files, textFile)
@@ -160,7 +141,7 @@ func (f *Folder) save(s State) error {
 func (f *Folder) saveOrRefuse(s State) {
 	if err := f.save(s); err != nil {
 		if s.Trial != nil {
-			s.refuse(err.Error())
+			refuse(&s, err.Error())
 		}
 		f.state = s
 	}
@@ -176,7 +157,7 @@ func (f *Folder) Start(c config.Sources) (config.Config, error) {
 	if s.Trial != nil {
 		if s.Started {
 			f.rolledBack = s.Trial
-			s.refuse(endedEarly)
+			refuse(&s, endedEarly)
 		}
 		s.Started = s.Trial != nil
 		f.saveOrRefuse(s)
@@ -184,7 +165,7 @@ func (f *Folder) Start(c config.Sources) (config.Config, error) {
 	next, err := f.install(c)
 	if err != nil && f.state.Trial != nil {
 		s, f.rolledBack = f.state, f.state.Trial
-		s.refuse(err.Error())
+		refuse(&s, err.Error())
 		f.saveOrRefuse(s)
 		next, err = f.install(c)
 	}
@@ -201,7 +182,7 @@ func (f *Folder) allowRetry() {
 	}
 	r := *s.Refused
 	if !r.Restarts {
-		r.Tries = min(r.Tries, triesMax-1)
+		r.Tries = min(r.Tries, configdata.MaxTries-1)
 	}
 	r.Restarts, s.Refused = false, &r
 	f.saveOrRefuse(s)
@@ -243,9 +224,6 @@ func (f *Folder) Layers() config.Layers {
 	return f.layers
 }
 
-// InEffect returns the document that the gateway runs, or nil.
-func (s State) InEffect() *Document { return cmp.Or(s.Trial, s.Current) }
-
 // install writes the files of the document in effect, and returns the configuration with it. Files that have not changed are not
 // written again: the gateway would read them again. Afterwards config.CommittedSiteConfig finds State.Current.
 func (f *Folder) install(c config.Sources) (config.Config, error) {
@@ -256,7 +234,7 @@ func (f *Folder) install(c config.Sources) (config.Config, error) {
 		}
 		return c.Local()
 	}
-	if err := d.write(f.path(filesDir), ""); err != nil && f.useFormer(d) != nil {
+	if err := writeDocument(d, f.path(filesDir), ""); err != nil && f.useFormer(d) != nil {
 		return config.Config{}, err
 	}
 	if f.state.Trial == nil {
@@ -277,7 +255,7 @@ func (f *Folder) removeDir(name string) error {
 
 // useFormer replaces the files by those that Begin has kept, if they belong to d. It also works on a full disk.
 func (f *Folder) useFormer(d *Document) error {
-	if err := d.write(f.path(formerDir), ""); err != nil { // writes nothing if they are the same
+	if err := writeDocument(d, f.path(formerDir), ""); err != nil { // writes nothing if they are the same
 		return err
 	}
 	if err := os.RemoveAll(f.path(filesDir)); err != nil {
@@ -286,9 +264,9 @@ func (f *Folder) useFormer(d *Document) error {
 	return os.Rename(f.path(formerDir), f.path(filesDir))
 }
 
-// write writes the document's text and files into a folder, and removes other files there. Files that are the same in the
+// writeDocument writes the document's text and files into a folder, and removes other files there. Files that are the same in the
 // folder like get the same modification time.
-func (d *Document) write(dir, like string) error {
+func writeDocument(d *Document, dir, like string) error {
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -332,7 +310,7 @@ func (f *Folder) try(d *Document) (next config.Config, err error) {
 	defer os.RemoveAll(f.path(trialDir))
 	path := ""
 	if d != nil {
-		if err := d.write(f.path(trialDir), f.path(filesDir)); err != nil {
+		if err := writeDocument(d, f.path(trialDir), f.path(filesDir)); err != nil {
 			return next, err
 		}
 		path = filepath.Join(f.path(trialDir), textFile)
@@ -361,11 +339,11 @@ func (f *Folder) Begin(d *Document) (needsRestart bool, err error) {
 		return false, err
 	}
 	s := f.state
-	if err := cmp.Or(s.Current, new(Document)).write(f.path(formerDir), f.path(filesDir)); err != nil {
+	if err := writeDocument(cmp.Or(s.Current, new(Document)), f.path(formerDir), f.path(filesDir)); err != nil {
 		return false, err
 	}
 	// A wrong certificate shows only in a new connection, and the operator could not correct it afterwards.
-	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(Document)).Files, isSameFile)
+	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(Document)).Files, configdata.IsSameFile)
 	needsRestart = f.needsRestart(&next) || d.Derived != nil && !d.Confirmed && hasNewFiles
 	s.Trial, s.Started = d, !needsRestart
 	return needsRestart, f.save(s)
@@ -391,7 +369,7 @@ func (f *Folder) Refuse(d *Document, reason string) (needsRestart bool, err erro
 	if !wasRunning {
 		s.Trial = d
 	}
-	s.refuse(reason)
+	refuse(&s, reason)
 	if !wasRunning {
 		return false, f.save(s)
 	}
@@ -403,7 +381,7 @@ func (f *Folder) Refuse(d *Document, reason string) (needsRestart bool, err erro
 }
 
 // refuse ends the trial with a reason.
-func (s *State) refuse(reason string) {
+func refuse(s *State, reason string) {
 	d := s.Trial
 	tries := 1
 	if r := s.Refused; r != nil && r.Site == d.Site && r.Revision == d.Revision && r.Confirmed == d.Confirmed {

@@ -4,12 +4,14 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/await"
 )
 
@@ -115,7 +117,7 @@ func TestFilesGoAlong(t *testing.T) {
 	}
 	packed, err := three.Pack()
 	await.NoError(t, err)
-	if same, err := Unpack(packed); err != nil || string(same.message()) != string(three.message()) {
+	if same, err := configdata.Unpack(packed); err != nil || !reflect.DeepEqual(same, three) {
 		t.Errorf("Unpack: got %+v, %v", same, err)
 	}
 }
@@ -148,7 +150,7 @@ func (s *simulated) step(name string) bool {
 	} else if c := s.Confirmed; c != nil && c.Revision == state.Trial.Revision && !s.broken[name] {
 		*state = State{Current: c}
 	} else if s.IsCancelled(state.Trial) {
-		state.refuse("cancelled")
+		refuse(state, "cancelled")
 	}
 	missing := ""
 	if s.broken[name] && state.Trial != nil {
@@ -179,7 +181,7 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 	if !slices.Equal(s.starts, []string{"a"}) || !slices.Equal(s.Missing(1), []string{"a", "c"}) {
 		t.Errorf("the first gateway does not work: started %v, missing %v; want only a to have started", s.starts, s.Missing(1))
 	}
-	s.states["a"].refuse("broken")
+	refuse(s.states["a"], "broken")
 	s.broken["a"] = false
 	s.settle(t)
 	if r := s.Reports["a"]; len(s.starts) != 1 || r.Phase != Refused || r.Reason != "broken" || s.Reports["c"].Phase != Ready {
@@ -214,11 +216,11 @@ func TestLateGatewaysTakeTurns(t *testing.T) {
 	if !slices.Equal(s.starts, []string{"a", "b"}) {
 		t.Errorf("started %v, want c to wait for b", s.starts)
 	}
-	for range triesMax {
-		s.states["b"].refuse("broken")
+	for range configdata.MaxTries {
+		refuse(s.states["b"], "broken")
 		s.settle(t)
 	}
-	if got := s.starts; !slices.Equal(got[len(got)-1:], []string{"c"}) || s.Reports["b"].Phase != Refused || s.states["b"].Refused.Tries != triesMax {
+	if got := s.starts; !slices.Equal(got[len(got)-1:], []string{"c"}) || s.Reports["b"].Phase != Refused || s.states["b"].Refused.Tries != configdata.MaxTries {
 		t.Errorf("started %v, reports %v; want b to give up, and c to start", s.starts, s.Reports)
 	}
 }
@@ -289,7 +291,7 @@ func TestFolder(t *testing.T) {
 
 func TestValidateDocument(t *testing.T) {
 	good := func() *Document {
-		return &Document{Revision: 1, Trial: time.Minute, Files: map[string]File{"a": NewFile([]byte("x"))}}
+		return &Document{Revision: 1, Trial: time.Minute, Files: map[string]File{"a": configdata.NewFile([]byte("x"))}}
 	}
 	for name, change := range map[string]func(*Document){
 		"revision":    func(d *Document) { d.Revision = 0 },
@@ -429,7 +431,7 @@ func TestRetryAfterRepair(t *testing.T) {
 			t.Fatalf("got %+v, want a retry: %t", state.Refused, wantRetry)
 		}
 	}
-	for range triesMax {
+	for range configdata.MaxTries {
 		_, err := f.Refuse(site.Confirmed, "RATE is not set")
 		await.NoError(t, err)
 	}

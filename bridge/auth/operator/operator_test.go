@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"cistern/gossip/base/await"
-	"cistern/segstore/table"
 )
 
 func newKey(t testing.TB, name string) *Key {
@@ -120,34 +119,35 @@ func TestRows(t *testing.T) {
 	}
 }
 
-func TestChoose(t *testing.T) {
+func TestMayReplace(t *testing.T) {
+	place := Row{Table: "users", Site: "s", Key: "u"}
 	k, other := newKey(t, ""), newKey(t, "")
 	seal := func(k *Key, revision uint64, value string) string {
 		return string(k.Seal(Row{Table: "users", Site: "s", Key: "u", Revision: revision, Value: []byte(value)}))
 	}
 	for name, test := range map[string]struct {
 		old, new string
-		want     table.Choice
+		want     bool
 	}{
-		"first value":                  {"", "x", table.Replace},
-		"newer revision":               {seal(k, 1, "a"), seal(k, 2, "b"), table.Replace},
-		"older revision":               {seal(k, 2, "b"), seal(k, 1, "a"), table.Keep},
-		"other value, same revision":   {seal(k, 2, "b"), seal(k, 2, "a"), table.Keep},
-		"the same again":               {seal(k, 2, "b"), seal(k, 2, "b"), table.Replace},
-		"unsigned for signed":          {seal(k, 2, "b"), "x", table.Keep},
-		"unsigned deletion of signed":  {seal(k, 2, "b"), "", table.Keep},
-		"unknown operator":             {seal(k, 2, "b"), seal(other, 3, "x"), table.Keep},
-		"signed deletion":              {seal(k, 2, "b"), seal(k, 3, ""), table.Replace},
-		"older value after a deletion": {seal(k, 3, ""), seal(k, 2, "b"), table.Keep},
-		"signed for unsigned":          {"x", seal(k, 1, "a"), table.Replace},
-		"signed for a false revision":  {seal(other, 9, "x"), seal(k, 1, "a"), table.Replace},
-		"unsigned for unsigned":        {"x", "y", table.Replace},
+		"first value":                  {"", "x", true},
+		"newer revision":               {seal(k, 1, "a"), seal(k, 2, "b"), true},
+		"older revision":               {seal(k, 2, "b"), seal(k, 1, "a"), false},
+		"other value, same revision":   {seal(k, 2, "b"), seal(k, 2, "a"), false},
+		"the same again":               {seal(k, 2, "b"), seal(k, 2, "b"), true},
+		"unsigned for signed":          {seal(k, 2, "b"), "x", false},
+		"unsigned deletion of signed":  {seal(k, 2, "b"), "", false},
+		"unknown operator":             {seal(k, 2, "b"), seal(other, 3, "x"), false},
+		"signed deletion":              {seal(k, 2, "b"), seal(k, 3, ""), true},
+		"older value after a deletion": {seal(k, 3, ""), seal(k, 2, "b"), false},
+		"signed for unsigned":          {"x", seal(k, 1, "a"), true},
+		"signed for a false revision":  {seal(other, 9, "x"), seal(k, 1, "a"), true},
+		"unsigned for unsigned":        {"x", "y", true},
 	} {
-		if got := (PublicKeys{k.Public()}).Choose("users", "s")("u", []byte(test.old), []byte(test.new)); got != test.want {
-			t.Errorf("%s: got %d, want %d", name, got, test.want)
+		if got := (PublicKeys{k.Public()}).MayReplace(place, []byte(test.old), []byte(test.new)); got != test.want {
+			t.Errorf("%s: got %t, want %t", name, got, test.want)
 		}
 	}
-	if got := (PublicKeys{}).Choose("users", "s")("u", []byte(seal(k, 2, "b")), []byte("x")); got != table.Replace {
-		t.Errorf("without operators: got %d, want Replace", got)
+	if got := (PublicKeys{}).MayReplace(place, []byte(seal(k, 2, "b")), []byte("x")); !got {
+		t.Errorf("without operators: got %t, want true", got)
 	}
 }

@@ -6,8 +6,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"cistern/segstore/table"
 )
 
 // Row is a value of a table, with its place.
@@ -86,23 +84,18 @@ func (k PublicKeys) Open(place Row, sealed []byte) (Row, PublicKey, error) {
 	return place, by, nil
 }
 
-// Choose returns the table.Config.Choose for a table whose rows are signed. A signed row is only replaced by a signed row
-// with a higher revision. So a change needs an operator's key, and older rows can't be restored.
+// MayReplace reports whether a table's value may be replaced by a new one. place is as for Open. A signed row is only replaced by
+// a signed row with a higher revision. So a change needs an operator's key, and older rows can't be restored.
 //
 // A key's first value is not checked here, to save time at the start. Readers check each value with Open.
-func (k PublicKeys) Choose(name, site string) func(key string, old, new []byte) table.Choice {
-	return func(key string, old, new []byte) table.Choice {
-		if len(k) == 0 || len(old) == 0 || bytes.Equal(old, new) {
-			return table.Replace
-		}
-		place := Row{Table: name, Site: site, Key: key}
-		row, _, err := k.Open(place, new)
-		if err == nil && row.Revision > Revision(old) {
-			return table.Replace
-		}
-		if _, _, oldErr := k.Open(place, old); oldErr == nil {
-			return table.Keep
-		}
-		return table.Replace
+func (k PublicKeys) MayReplace(place Row, old, new []byte) bool {
+	if len(k) == 0 || len(old) == 0 || bytes.Equal(old, new) {
+		return true
 	}
+	row, _, err := k.Open(place, new)
+	if err == nil && row.Revision > Revision(old) {
+		return true
+	}
+	_, _, err = k.Open(place, old)
+	return err != nil
 }

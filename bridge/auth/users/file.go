@@ -189,10 +189,6 @@ func (f *File) forget(name string) (found bool) {
 	return len(f.badLines) < n
 }
 
-// Removed stands for the hash of a removed user. The name is kept, since a certificate with that name has to be refused,
-// while certificates with unknown names are accepted.
-const Removed = "removed"
-
 // removedPrefix begins the line of a removed user in a file. Mosquitto takes it for a comment.
 const removedPrefix = "#" + Removed + ":"
 

@@ -20,9 +20,6 @@ import (
 	"cistern/segstore/table"
 )
 
-// Table is the name of the table with the users.
-const Table = "users"
-
 // tableBytes is the size of the table. It is enough for 12,000 signed users with keys for SCRAM.
 const tableBytes = 6 << 20
 
@@ -83,12 +80,14 @@ func (s *Store) path(name string) string { return filepath.Join(s.config.Data, n
 
 // chooseRow returns the table.Config.Choose of the table.
 func chooseRow(operators operator.PublicKeys, site string) func(name string, old, new []byte) table.Choice {
-	chooseSigned := operators.Choose(Table, site)
 	return func(name string, old, new []byte) table.Choice {
 		if len(old) > 0 && !isImported(old) && isImported(new) {
 			return table.Keep
 		}
-		return chooseSigned(name, old, new)
+		if !operators.MayReplace(operator.Row{Table: Table, Site: site, Key: name}, old, new) {
+			return table.Keep
+		}
+		return table.Replace
 	}
 }
 
@@ -184,16 +183,6 @@ func (s *Store) AwaitCaughtUp(ctx context.Context) error { return s.table.AwaitC
 
 // Revision returns a number that grows with each change of the users, while Run runs.
 func (s *Store) Revision() uint64 { return s.revision.Load() }
-
-// Change sets the password of a user, or removes the user.
-type Change struct {
-	Name string `json:"name"`
-	// Value is a hash in the format of a password file, or Removed. On a site with operators it has to be signed: see List.Change.
-	Value string `json:"value"`
-}
-
-// IsRemoval reports whether the change removes its user.
-func (c Change) IsRemoval() bool { return hashOf([]byte(c.Value)) == Removed }
 
 // Put makes changes, and returns when they are durable. If one of them is invalid, it makes none. It returns
 // operator.ErrSignature if a signature is missing, table.ErrFull, or the error of Config.CheckMajority. After an error of ctx, some

@@ -62,7 +62,7 @@ func start(t *testing.T, w *wire, c drain.Config, logs ...*sinktest.Log) {
 	t.Cleanup(cluster.Close)
 	dial := func(ctx context.Context, protocol, address string) (net.Conn, error) {
 		nc, err := network.DialContext(ctx, protocol, address)
-		return &countingConn{nc, w}, err
+		return &countingConn{Conn: nc, wire: w}, err
 	}
 	sink, err := kafkasink.New(kafkasink.Config{Client: kafka.Config{Brokers: cluster.ListenAddrs(), Dial: dial}, Logger: sinktest.Logger()})
 	if err != nil {

@@ -1,6 +1,10 @@
 package pace
 
-import "time"
+import (
+	"time"
+
+	"cistern/bridge/status"
+)
 
 // Values of Status.Why.
 const (
@@ -8,40 +12,6 @@ const (
 	ClosedBudget = "the daily budget is used up"
 	ClosedRamp   = "the random delay before the ramp-up"
 )
-
-// Status is the state of a Limiter.
-type Status struct {
-	Open           bool          `json:"open"`
-	Why            string        `json:"why,omitempty"`              // ClosedHours, ClosedBudget or ClosedRamp
-	Until          time.Time     `json:"until,omitzero"`             // wall clock; zero: open, or not known
-	ClockUnset     bool          `json:"clock_unset,omitempty"`      // the schedule is ignored, and a day is 24 hours of running
-	Schedule       []string      `json:"schedule,omitempty"`         // windows of local time
-	BytesToday     int64         `json:"bytes_today"`                // counted for the daily budget
-	DailyBytes     int64         `json:"daily_bytes,omitempty"`      // the daily budget; 0: no limit
-	BytesPerSecond int64         `json:"bytes_per_second,omitempty"` // the current cap; 0: none
-	Ramping        bool          `json:"ramping,omitempty"`          // the cap rises after an outage
-	Unanswered     int64         `json:"unanswered_bytes"`
-	BackfillMax    int64         `json:"backfill_unanswered_max,omitempty"` // with LiveFirst, the limit of the backlog in flight; 0: one batch
-	Classes        []ClassStatus `json:"classes,omitempty"`
-}
-
-// ClassStatus is the state of one class.
-type ClassStatus struct {
-	Lane       string  `json:"lane"`
-	Backfill   bool    `json:"backfill,omitempty"`
-	Weight     float64 `json:"weight"`
-	Waiting    int64   `json:"waiting_bytes"`
-	Unanswered int64   `json:"unanswered_bytes"`
-	Sent       int64   `json:"sent_bytes"` // by this process
-}
-
-// Limits reports whether the limiter is closed, or has a cap, a daily budget or a schedule.
-func (s *Status) Limits() bool {
-	return !s.Open || s.BytesPerSecond > 0 || s.DailyBytes > 0 || len(s.Schedule) > 0
-}
-
-// IsSpent reports whether the daily budget is used up.
-func (s *Status) IsSpent() bool { return s.DailyBytes > 0 && s.BytesToday >= s.DailyBytes }
 
 // Status returns the state of the limiter. A nil Limiter is open.
 func (l *Limiter) Status() Status {
@@ -88,3 +58,9 @@ func (l *Limiter) why(now time.Time) (string, time.Time) {
 	}
 	return "", time.Time{} // after Close
 }
+
+// The state of a Limiter is declared in package status, which clients of the admin API import.
+type (
+	Status      = status.Pacing
+	ClassStatus = status.PacingClass
+)

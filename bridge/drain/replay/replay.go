@@ -1,7 +1,6 @@
 package replay
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -14,6 +13,7 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -62,45 +62,6 @@ type Config struct {
 
 	BootAt func(boot string) (unixMs int64, ok bool) // see shape.Config; may be nil
 	Paused func(metadata.PartitionID) bool           // whether a partition has to wait; may be nil
-}
-
-// Progress is the state of a replay. Its counts are records. When a replay has finished, Records is the sum of Sent, Rejected
-// and Missing.
-type Progress struct {
-	Records  int64 `json:"records"`  // to replay; it rises during the search
-	Sent     int64 `json:"sent"`     // acknowledged by the upstream
-	Rejected int64 `json:"rejected"` // by the upstream
-	Missing  int64 `json:"missing"`  // deleted or lost between the search and their turn
-
-	Unreadable int64 `json:"unreadable"` // could not be searched, and may be in the range
-	Backlog    int64 `json:"backlog"`    // in the range, and left to the live drain
-	Undated    int64 `json:"undated"`    // passed over by their timestamp, which is from a clock that was not set
-	Orphaned   int64 `json:"orphaned"`   // of Records, from orphaned logs. Several of these may have the same records
-	Retimed    int64 `json:"retimed"`    // of Sent, with a new timestamp since the topic would not keep the original
-
-	// PossibleDuplicates is set if records were sent again without proof that the upstream lacked them.
-	PossibleDuplicates bool `json:"possible_duplicates"`
-
-	Searching bool     `json:"searching,omitempty"` // Records is not final yet
-	Waiting   string   `json:"waiting,omitempty"`   // why it makes no progress, for people
-	Problems  []string `json:"problems,omitempty"`  // why records were not sent, for people; empty: all were, so far
-}
-
-// Add adds the progress of another part of the same replay.
-func (p *Progress) Add(o Progress) {
-	p.Records += o.Records
-	p.Sent += o.Sent
-	p.Rejected += o.Rejected
-	p.Missing += o.Missing
-	p.Unreadable += o.Unreadable
-	p.Backlog += o.Backlog
-	p.Undated += o.Undated
-	p.Orphaned += o.Orphaned
-	p.Retimed += o.Retimed
-	p.PossibleDuplicates = p.PossibleDuplicates || o.PossibleDuplicates
-	p.Searching = p.Searching || o.Searching
-	p.Waiting = cmp.Or(p.Waiting, o.Waiting)
-	p.Problems = append(p.Problems, o.Problems...)
 }
 
 // Replay is one replay of a gateway's partitions.
@@ -363,3 +324,9 @@ func (r *rejections) Add(p drain.Poison) error {
 	r.first.LoadOrStore(p.Partition, p.Detail)
 	return nil
 }
+
+// These types are declared in package status, which clients of the admin API import.
+type (
+	Progress = status.Progress
+	Stored   = status.Stored
+)

@@ -7,17 +7,6 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Stored describes the time range that a log, or several, can replay. A time is zero if there is no such record, or if it
-// can't be read or has no valid time.
-type Stored struct {
-	HasRecords bool `json:"has_records"`
-
-	Oldest time.Time `json:"oldest,omitzero"` // of the first record
-	Newest time.Time `json:"newest,omitzero"` // of the last batch
-	// CompleteFrom is the time from which on no record was deleted; zero: none ever was.
-	CompleteFrom time.Time `json:"complete_from,omitzero"`
-}
-
 // Describe returns what a log has stored. It reads two batches. bootAt is that of shape.Config.
 func Describe(log Log, bootAt func(boot string) (int64, bool)) (s Stored) {
 	shaper, start := rebatch.New(rebatch.Config{BootAt: bootAt}), log.StartOffset()
@@ -50,22 +39,9 @@ func headerAt(log Log, offset int64, shaper *rebatch.Shaper) (h batch.Header, ok
 	return h, err == nil && !h.ClockUnset()
 }
 
-// Add adds another log.
-func (s *Stored) Add(o Stored) {
-	s.HasRecords = s.HasRecords || o.HasRecords
-	s.Oldest, s.Newest, s.CompleteFrom = earlier(s.Oldest, o.Oldest), later(s.Newest, o.Newest), later(s.CompleteFrom, o.CompleteFrom)
-}
-
 // earlier returns the earlier of two times, ignoring a zero one.
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
-		return b
-	}
-	return a
-}
-
-func later(a, b time.Time) time.Time {
-	if b.After(a) {
 		return b
 	}
 	return a

@@ -190,7 +190,7 @@ func TestMosquittoWithMQTT5(t *testing.T) {
 		waitForToken(t, p.Publish("plant/large", 2, false, make([]byte, 2<<20)))
 		await.True(t, func() bool { st := s.Status(); return st.Rejected == 1 && st.InWindow == 0 }, "the large message")
 		stop()
-		if st := s.Status(); st.Protocol != protocol || st.Committed != int64(min(round, 1)*10) {
+		if st := s.Status(); st.Protocol != string(protocol) || st.Committed != int64(min(round, 1)*10) {
 			t.Errorf("round %d: got %+v, want the 10 messages that have waited", round, st)
 		}
 		publish(t, p, "plant/temp", 1, 10, false)

@@ -151,7 +151,7 @@ func (c *connection) setConnected(present bool) {
 	c.hadSession, c.isResumed = !c.config.CleanSession, present
 	c.state.set(func(s *Status) {
 		s.ConnectedSince, s.SessionPresent = time.Now(), present
-		s.Protocol, s.isFromCentre = c.protocol, c.isFromCentre
+		s.Protocol, c.state.isFromCentre = string(c.protocol), c.isFromCentre
 		if lost {
 			s.SessionsLost++
 		}

@@ -107,7 +107,7 @@ func TestAckAfterCommitWithMQTT5(t *testing.T) {
 		a.commit(nil)
 		b.expectAcks("1 2 3 4")
 		a.expectStored(t, []string{"1", "4"})
-		if st := s.Status(); st.Rejected != 2 || st.Protocol != client.V5 {
+		if st := s.Status(); st.Rejected != 2 || st.Protocol != string(client.V5) {
 			t.Errorf("status: got %+v, want MQTT 5 and 2 rejected messages", st)
 		}
 	})

@@ -6,52 +6,18 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/client"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 )
-
-// Status is the status of a source in `cistern status
-// --json`. The counters begin at the start of the process.
-type Status struct {
-	URL            string          `json:"url"`
-	Connected      bool            `json:"connected"`
-	ConnectedSince time.Time       `json:"connected_since,omitzero"`
-	Protocol       client.Protocol `json:"protocol,omitempty"` // of the last connection
-	SessionPresent bool            `json:"session_present"`    // the broker had kept the session when the gateway connected
-	SessionsLost   int64           `json:"sessions_lost"`      // sessions that the broker has lost, with their queued messages
-	Subscriptions  []Subscription  `json:"subscriptions"`
-
-	Error     string `json:"error,omitempty"` // LastError while not connected, else Waiting
-	LastError string `json:"-"`               // not cleared
-	Waiting   string `json:"-"`               // the reason if the gateway can't store messages now
-
-	Received        int64  `json:"received"`
-	Committed       int64  `json:"messages"`
-	SkippedRetained int64  `json:"skipped_retained"` // sent by the broker after SUBSCRIBE, with a value that the site has
-	Returned        int64  `json:"returned"`         // the site's own records, which are not stored again
-	Rejected        int64  `json:"rejected"`         // acknowledged messages that can't become a record
-	DroppedQoS0     int64  `json:"dropped_qos0"`     // QoS 0 messages that the gateway has refused
-	LastRejected    string `json:"last_rejected,omitempty"`
-	InWindow        int    `json:"in_window"` // unacknowledged messages
-
-	Loop         string `json:"loop,omitempty"` // set if the site's own records may come back without being recognised
-	isFromCentre bool   // of the last connection
-}
-
-// Subscription is a topic filter with the broker's answer.
-type Subscription struct {
-	Filter  string `json:"filter"`
-	Granted bool   `json:"granted"`
-	QoS     byte   `json:"qos"`             // the granted QoS
-	Error   string `json:"error,omitempty"` // set if the filter was refused, or granted only with QoS 0
-}
 
 // state has the data for Status. The counters are atomic, not behind mu, since each message changes them.
 type state struct {
 	received, committed, skipped, returned, rejected, dropped atomic.Int64
 
-	mu     sync.Mutex
-	status Status  // without the counters
-	window *window // of the present connection; nil: not connected
+	mu           sync.Mutex
+	status       Status  // without the counters
+	isFromCentre bool    // of the last connection
+	window       *window // of the present connection; nil: not connected
 }
 
 // Status returns the present status. It may be called at any time.
@@ -70,7 +36,7 @@ func (s *Source) Status() Status {
 	st.Received = s.state.received.Load()
 	st.Committed = s.state.committed.Load()
 	st.SkippedRetained = s.state.skipped.Load()
-	st.Returned, st.Loop = s.state.returned.Load(), s.loopWarning(st.Protocol, st.isFromCentre)
+	st.Returned, st.Loop = s.state.returned.Load(), s.loopWarning(client.Protocol(st.Protocol), s.state.isFromCentre)
 	st.Rejected = s.state.rejected.Load()
 	st.DroppedQoS0 = s.state.dropped.Load()
 	return st
@@ -107,3 +73,9 @@ func (s *state) setDisconnected() {
 	})
 	s.setWindow(nil)
 }
+
+// These types are declared in package status, which clients of the admin API import.
+type (
+	Status       = status.SourceStatus
+	Subscription = status.Subscription
+)

@@ -1,6 +1,9 @@
-package siteconfig
+package configdata
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // Phase is the progress of a gateway with a document.
 type Phase string
@@ -77,7 +80,7 @@ func (r *Refusal) isFinal(d *Document) bool {
 	if r == nil || r.Site != d.Site || r.Revision != d.Revision {
 		return false
 	}
-	return r.Confirmed == d.Confirmed && (!d.Confirmed || r.Tries >= triesMax)
+	return r.Confirmed == d.Confirmed && (!d.Confirmed || r.Tries >= MaxTries)
 }
 
 // IsConfirmed reports whether the document that a gateway has on trial is confirmed.
@@ -167,3 +170,28 @@ func (s *Site) ReportOf(of *State, missing string) Report {
 	}
 	return Report{Phase: Running}
 }
+
+// State is what a gateway stores about the site's settings.
+type State struct {
+	Current *Document `json:"current,omitempty"` // the last confirmed document that works here; nil: none
+	Trial   *Document `json:"trial,omitempty"`   // on trial instead of Current
+	Started bool      `json:"started,omitempty"` // a process has begun to run Trial
+	Refused *Refusal  `json:"refused,omitempty"` // nil after a later document was accepted
+}
+
+// Refusal is the reason why a gateway has returned to its former settings.
+type Refusal struct {
+	Site      string `json:"site,omitempty"`
+	Revision  int64  `json:"revision"`
+	Confirmed bool   `json:"confirmed"` // the other gateways use this revision
+	Tries     int    `json:"tries"`
+	Reason    string `json:"reason"`
+	// Restarts is set from the rollback until the restart that it needs. Any other start may follow a repair.
+	Restarts bool `json:"restarts,omitempty"`
+}
+
+// InEffect returns the document that the gateway runs, or nil.
+func (s State) InEffect() *Document { return cmp.Or(s.Trial, s.Current) }
+
+// MaxTries is how often a gateway tries a committed document that does not work there.
+const MaxTries = 3

@@ -1,4 +1,4 @@
-package siteconfig
+package configdata
 
 import (
 	"bytes"
@@ -38,9 +38,10 @@ type File struct {
 }
 
 // NewFile returns a file with its checksum.
-func NewFile(content []byte) File { return File{checksum(content), content} }
+func NewFile(content []byte) File { return File{Checksum(content), content} }
 
-func checksum(content []byte) string {
+// Checksum returns the File.SHA256 of a content.
+func Checksum(content []byte) string {
 	sum := sha256.Sum256(content)
 	return hex.EncodeToString(sum[:])
 }
@@ -48,7 +49,7 @@ func checksum(content []byte) string {
 // Limits of a document.
 const (
 	packedBytesMax = 60 << 10 // compressed; a table has room for 64 KiB
-	plainBytesMax  = 1 << 20
+	MaxPlainBytes  = 1 << 20  // uncompressed
 	TrialMin       = 5 * time.Second
 	TrialMax       = 24 * time.Hour
 	TrialDefault   = 5 * time.Minute
@@ -81,24 +82,13 @@ func (d *Document) message() []byte {
 // Sign signs the document.
 func (d *Document) Sign(k *operator.Key) { d.Signature = k.Sign(signatureContext, d.message()) }
 
-// Verify returns an error if the document is not signed by one of the operators. Without operators, every document is valid.
-func (d *Document) Verify(operators operator.PublicKeys) error {
-	if len(operators) == 0 {
-		return nil
-	}
-	if d.Derived != nil {
-		return d.Derived.verify(d, operators)
-	}
-	_, err := operators.Verify(signatureContext, d.message(), d.Signature)
-	return err
-}
-
 // HasSameSettings reports whether two documents have the same text and files.
 func (d *Document) HasSameSettings(as *Document) bool {
-	return d.Text == as.Text && maps.EqualFunc(d.Files, as.Files, isSameFile)
+	return d.Text == as.Text && maps.EqualFunc(d.Files, as.Files, IsSameFile)
 }
 
-func isSameFile(a, b File) bool { return a.SHA256 == b.SHA256 }
+// IsSameFile reports whether two files have the same checksum.
+func IsSameFile(a, b File) bool { return a.SHA256 == b.SHA256 }
 
 // Complete adds the contents that were left out, from documents that have the same files.
 func (d *Document) Complete(known ...*Document) {
@@ -128,10 +118,10 @@ func (d *Document) Validate() error {
 		return fmt.Errorf("the trial takes %s; allowed are %s to %s", d.Trial, TrialMin, human.Age(TrialMax))
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Files)) {
-		if !validFileName.MatchString(name) || name == textFile {
+		if !validFileName.MatchString(name) || name == TextFile {
 			return fmt.Errorf("a file of the settings can't have the name %q", name)
 		}
-		if checksum(d.Files[name].Content) != d.Files[name].SHA256 {
+		if Checksum(d.Files[name].Content) != d.Files[name].SHA256 {
 			return fmt.Errorf("the content of the file %s is missing or damaged", name)
 		}
 	}
@@ -139,10 +129,10 @@ func (d *Document) Validate() error {
 }
 
 // Pack returns the document for the site's table.
-func (d *Document) Pack() ([]byte, error) { return pack(d) }
+func (d *Document) Pack() ([]byte, error) { return Compress(d) }
 
-// pack returns v as compressed JSON.
-func pack(v any) ([]byte, error) {
+// Compress returns v as compressed JSON, or ErrTooLarge.
+func Compress(v any) ([]byte, error) {
 	var b bytes.Buffer
 	w := gzip.NewWriter(&b)
 	if err := errors.Join(json.NewEncoder(w).Encode(v), w.Close()); err != nil {
@@ -158,18 +148,19 @@ func pack(v any) ([]byte, error) {
 // Unpack returns the document that Pack has packed.
 func Unpack(packed []byte) (*Document, error) {
 	d := new(Document)
-	if err := unpack(packed, d); err != nil {
+	if err := Decompress(packed, d); err != nil {
 		return nil, err
 	}
 	return d, d.Validate()
 }
 
-func unpack(packed []byte, v any) error {
+// Decompress decodes the result of Compress into v. It reads at most MaxPlainBytes of JSON.
+func Decompress(packed []byte, v any) error {
 	r, err := gzip.NewReader(bytes.NewReader(packed))
 	if err != nil {
 		return err
 	}
-	return json.NewDecoder(io.LimitReader(r, plainBytesMax)).Decode(v)
+	return json.NewDecoder(io.LimitReader(r, MaxPlainBytes)).Decode(v)
 }
 
 // IsNewer reports whether the document replaces another one, which may be nil. Revisions of different sites can't be
@@ -177,3 +168,19 @@ func unpack(packed []byte, v any) error {
 func (d *Document) IsNewer(than *Document) bool {
 	return d != nil && (than == nil || d.Site != than.Site || d.Revision > than.Revision)
 }
+
+// Snapshot is the part of a gateway's effective configuration that applies to its whole site, with the files that it names.
+type Snapshot struct {
+	Text  string            `json:"text"` // TOML; each path is siteconfig.SnapshotDir and a name in Files
+	Files map[string][]byte `json:"files"`
+}
+
+// VerifySignature returns an error unless one of the operators has signed the document itself. Gateways use siteconfig.Verify, which
+// also accepts a document with a Derivation.
+func (d *Document) VerifySignature(operators operator.PublicKeys) error {
+	_, err := operators.Verify(signatureContext, d.message(), d.Signature)
+	return err
+}
+
+// TextFile is the name of the file in which a gateway stores Document.Text, next to the document's Files.
+const TextFile = "site.toml"

@@ -1,6 +1,9 @@
-package users
+// Package userlist has the users of a site as the admin API lists and changes them, and signs changes with an operator's key. Package
+// users has the store itself, which clients don't have to link.
+package userlist
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -8,7 +11,7 @@ import (
 	"cistern/bridge/auth/operator"
 )
 
-// List has the users of a Store, as the admin API returns them.
+// List has the users of a users.Store, as the admin API returns them.
 type List struct {
 	Site           string  `json:"site"`            // its name, for signatures
 	NeedsSignature bool    `json:"needs_signature"` // the site has operators
@@ -24,7 +27,7 @@ type Entry struct {
 	FollowsFile bool   `json:"follows_file,omitempty"` // changes of that file apply to it
 	Revision    uint64 `json:"revision,omitempty"`     // of its signature; 0 without a valid one
 
-	Hash string `json:"hash,omitempty"` // as Directory.Get returns it
+	Hash string `json:"hash,omitempty"` // as users.Directory.Get returns it
 	Row  string `json:"row,omitempty"`  // the value in the table, with its signature
 }
 
@@ -64,3 +67,22 @@ func (l *List) IsSignedBy(e Entry, k *operator.Key) bool {
 	row, _, err := operator.PublicKeys{k.Public()}.Open(operator.Row{Table: Table, Site: l.Site, Key: e.Name}, []byte(e.Row))
 	return err == nil && row.Revision == e.Revision
 }
+
+// Change sets the password of a user, or removes the user.
+type Change struct {
+	Name string `json:"name"`
+	// Value is a hash in the format of a password file, or Removed. On a site with operators it has to be signed: see List.Change.
+	Value string `json:"value"`
+}
+
+// IsRemoval reports whether the change removes its user.
+func (c Change) IsRemoval() bool {
+	return cmp.Or(string(operator.Value([]byte(c.Value))), Removed) == Removed
+}
+
+// Table is the name of the table with the users.
+const Table = "users"
+
+// Removed stands for the hash of a removed user. The name is kept, since a certificate with that name has to be refused,
+// while certificates with unknown names are accepted.
+const Removed = "removed"
