@@ -12,12 +12,13 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/agent/admin"
 	"cistern/agent/admin/audit"
 	"cistern/agent/admin/bundle"
-	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/health"
+	"cistern/agent/health/warn"
 	"cistern/agent/host/clock"
 	"cistern/agent/host/process"
 	"cistern/agent/rollout"
@@ -49,7 +50,7 @@ type Agent struct {
 	started        time.Time
 	clock          *clock.Clock
 	today          func() time.Time // for the uplink's hours; nil except in tests
-	health         *api.Health
+	health         *warn.Health
 	metrics        *metrics.Set
 	logins         certs.Logins
 	board          *board.Board
@@ -82,7 +83,7 @@ type Agent struct {
 	outbox       *uplink.Outbox
 	downlink     *downlink.Downlink
 	reporter     *health.Reporter
-	status       *api.Server
+	status       *admin.Server
 
 	// serve makes these, mqtt last. Other goroutines read them only when mqtt has a server.
 	routing  routing
@@ -99,7 +100,7 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 	incidents := new(incident.Recorder)
 	log = incidents.Watch(keepRecent(log, recent))
 	return &Agent{config: c, version: version, log: log, recent: recent, incidents: incidents,
-		clock: clock.New(clock.Machine()), health: &api.Health{Log: log}, metrics: metrics.NewSet(), board: new(board.Board)}
+		clock: clock.New(clock.Machine()), health: &warn.Health{Log: log}, metrics: metrics.NewSet(), board: new(board.Board)}
 }
 
 // uplinkName returns the uplink's addresses for the log.

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
@@ -43,7 +44,7 @@ func (a *Agent) verifierIfUsers() auth.Authenticator {
 }
 
 // handleUsers lets a server carry out the admin requests for users.
-func (a *Agent) handleUsers(s *api.Server) {
+func (a *Agent) handleUsers(s *admin.Server) {
 	api.PutUsers.Handle(s, func(ctx context.Context, changes api.UserChanges) error { return a.userStore.Put(ctx, changes...) })
 	api.GetUsers.Handle(s, func(context.Context) (*users.List, error) { return a.userStore.List(false), nil })
 	api.ExportUsers.Handle(s, func(context.Context, struct{}) (*users.List, error) { return a.userStore.List(true), nil })

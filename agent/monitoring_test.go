@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/firmware/board"
 )
@@ -77,7 +78,7 @@ func fill(v reflect.Value) {
 func (a *Agent) metricsOf(t *testing.T, d *api.Document) string {
 	t.Helper()
 	var b bytes.Buffer
-	if err := api.WriteMetrics(&b, d, a.metrics); err != nil {
+	if err := admin.WriteMetrics(&b, d, a.metrics); err != nil {
 		t.Fatal(err)
 	}
 	return b.String()
@@ -156,7 +157,7 @@ func TestWarningRules(t *testing.T) {
 
 // metricsInSource returns the names of metrics in the source of the packages that count or serve them.
 func metricsInSource(t *testing.T) (names []string) {
-	for _, dir := range []string{".", "status", "../bridge/mqtt", "../bridge/mqtt/*", "../bridge/kafka/broker", "../bridge/kafka/group"} {
+	for _, dir := range []string{".", "admin", "health/digest", "../bridge/mqtt", "../bridge/mqtt/*", "../bridge/kafka/broker", "../bridge/kafka/group"} {
 		files, err := filepath.Glob(dir + "/*.go")
 		if err != nil || len(files) == 0 {
 			t.Fatalf("%s: got %v, %v; want Go files", dir, files, err)

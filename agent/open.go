@@ -7,6 +7,7 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/agent/admin"
 	"cistern/agent/admin/backup"
 	"cistern/agent/admin/basicauth"
 	"cistern/agent/admin/tail"
@@ -160,8 +161,8 @@ func (a *Agent) openReporter() error {
 }
 
 // newStatusServer returns a status server with only its addresses and its login.
-func newStatusServer(c *config.Config) (s *api.Server, err error) {
-	s = &api.Server{HTTP: c.Status.HTTP, Hosts: c.Status.Hosts}
+func newStatusServer(c *config.Config) (s *admin.Server, err error) {
+	s = &admin.Server{HTTP: c.Status.HTTP, Hosts: c.Status.Hosts}
 	if s.Socket, err = c.SocketPath(); err == nil && c.Status.Files.CertFile != "" {
 		s.Login, err = basicauth.Open(c.Status.Files)
 	}

@@ -144,10 +144,10 @@ func (r *reader) status() source.Status {
 func (a *Agent) sourceStatus() []api.Source {
 	out := []api.Source{}
 	for _, r := range a.readers {
-		out = append(out, api.Source{Status: r.status(), Reader: a.site.Reader(r.config.URL)})
+		out = append(out, api.Source{SourceStatus: r.status(), Reader: a.site.Reader(r.config.URL)})
 	}
 	if s := a.bridge.Load(); s != nil && a.outbox.HasBridgeID() {
-		out = append(out, api.Source{Status: s.Status()})
+		out = append(out, api.Source{SourceStatus: s.Status()})
 	}
 	return out
 }

@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/health/digest"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
@@ -52,15 +53,15 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	run(t, g0)
 	stop = run(t, g1)
 	await.True(t, func() bool { return len(g1.health.Active()) > 0 }, "g1 to be open")
-	if d := g1.Status(); !hasWarning(d, api.OrphansUnreplicated) || d.Durability().OneCopy != before+1 {
-		t.Errorf("before the site is formed: got %+v and the warnings %+v, want %d records with one copy", d.Durability(), d.Health, before+1)
+	if d := g1.Status(); !hasWarning(d, api.OrphansUnreplicated) || digest.Durability(d).OneCopy != before+1 {
+		t.Errorf("before the site is formed: got %+v and the warnings %+v, want %d records with one copy", digest.Durability(d), d.Health, before+1)
 	}
 	electFirst(t, g0)
 	g0.awaitMQTT(t)
 	g1.awaitMQTT(t)
 	publish(g0, after)
 	await.True(t, func() bool {
-		return g1.Status().Durability() == api.Durability{Lost: 1} && g0.Status().Durability() == api.Durability{Lost: 1}
+		return digest.Durability(g1.Status()) == api.Durability{Lost: 1} && digest.Durability(g0.Status()) == api.Durability{Lost: 1}
 	}, "both gateways to have all records, and to know of the loss")
 	pause := api.PauseOrder{Stream: "mqtt", Partition: 0, On: true}
 	for _, pause.On = range []bool{true, false} {

@@ -3,12 +3,12 @@ package api
 import (
 	"time"
 
-	"cistern/firmware/board"
+	"cistern/firmware/hardware"
 )
 
 // Board describes the hardware of the gateway, without processor and network.
 type Board struct {
-	board.Report
+	hardware.Report
 	DataOn    string     `json:"data_on,omitempty"`    // the disk that has the data folder
 	Problems  []string   `json:"problems,omitempty"`   // configured parts that don't work
 	Pattern   string     `json:"led,omitempty"`        // pattern of the status LED

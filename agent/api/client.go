@@ -20,7 +20,6 @@ import (
 	"unicode/utf8"
 
 	"cistern/agent/host/privdrop"
-	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -31,7 +30,17 @@ var (
 	ErrUnreachable = errors.New("no gateway answers there")    // at the site port
 )
 
-// Client sends requests to a running gateway, through its unix socket or its site port.
+// Client sends requests to a running gateway, through its unix socket or its site port. It allows concurrent calls.
+//
+// Any request may fail with these errors, which errors.Is finds:
+//
+//   - [ErrNotRunning]: the unix socket does not exist, or no process listens on it.
+//   - [ErrUnreachable]: no TCP connection to the site port could be made.
+//   - [ErrHungUp]: the gateway closed the connection without a response.
+//   - The error of the context. A request that changes something may or may not have been carried out, as after ErrHungUp.
+//
+// If the gateway rejects a request, the error has its reason as text. Three such errors keep their identity: [ErrNoSite],
+// [ErrNoUplink] and [ErrNoPackage].
 type Client struct {
 	address string // path of the socket, or host:port
 	of      string // see Of
@@ -39,15 +48,15 @@ type Client struct {
 }
 
 // NewClient returns a client for the gateway with that unix socket. Each request has a connection
-// of its own. Root only talks to the user who controls the socket's directory: see owner.Dial.
+// of its own. Root only talks to the user who controls the socket's directory: see privdrop.Dial.
 func NewClient(socket string) *Client {
 	return newClient(socket, func(ctx context.Context) (net.Conn, error) {
-		return privdrop.Dial(ctx, &net.Dialer{Timeout: readTimeout}, socket)
+		return privdrop.Dial(ctx, &net.Dialer{Timeout: ReadTimeout}, socket)
 	})
 }
 
 // NewRemoteClient returns a client for the gateway with that site port. dial is
-// the Dial method of a port.Dialer.
+// the Dial method of a transport.Dialer.
 func NewRemoteClient(address string, dial func(ctx context.Context, address, protocol string) (net.Conn, error)) *Client {
 	return newClient(address, func(ctx context.Context) (net.Conn, error) {
 		return dial(ctx, address, Protocol)
@@ -60,7 +69,7 @@ func newClient(address string, dial func(context.Context) (net.Conn, error)) *Cl
 	return &Client{address: address, http: http.Client{CheckRedirect: noRedirect, Transport: &http.Transport{
 		DialContext:           func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
 		DisableKeepAlives:     true,
-		ExpectContinueTimeout: writeTimeout,
+		ExpectContinueTimeout: WriteTimeout,
 	}}}
 }
 
@@ -80,10 +89,7 @@ func read[T any](ctx context.Context, c *Client, path string, q url.Values) (T, 
 	return call[T](ctx, c, "GET "+path+"?"+q.Encode(), nil)
 }
 
-// answerBytesMax limits the size of a response. It is enough for the status of any real gateway.
-const answerBytesMax = 64 << 20
-
-// Status returns the gateway's state.
+// Status returns the gateway's state. Its errors are those of any [Client] request.
 func (c *Client) Status(ctx context.Context) (*Document, error) {
 	return read[*Document](ctx, c, "/status", url.Values{})
 }
@@ -91,9 +97,9 @@ func (c *Client) Status(ctx context.Context) (*Document, error) {
 // call sends a request with body as JSON, if it is not nil, and decodes the response.
 func call[T any](ctx context.Context, c *Client, methodAndPath string, body any) (answer T, err error) {
 	method, path, _ := strings.Cut(methodAndPath, " ")
-	timeout := writeTimeout
+	timeout := WriteTimeout
 	if method == http.MethodPost {
-		timeout += orderTimeout
+		timeout += RequestTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -103,7 +109,7 @@ func call[T any](ctx context.Context, c *Client, methodAndPath string, body any)
 			return answer, err
 		}
 	}
-	response, err := c.send(ctx, method, path, encoded)
+	response, err := c.Request(ctx, method, path, encoded)
 	if err != nil {
 		return answer, err
 	}
@@ -114,7 +120,7 @@ func call[T any](ctx context.Context, c *Client, methodAndPath string, body any)
 // decode decodes the JSON of a response, and closes its body.
 func (c *Client) decode(body io.ReadCloser, answer any) error {
 	defer body.Close()
-	text, err := io.ReadAll(io.LimitReader(body, answerBytesMax))
+	text, err := io.ReadAll(io.LimitReader(body, MaxResponseBytes))
 	if err == nil {
 		err = json.Unmarshal(escapeControls(text), answer)
 	}
@@ -147,10 +153,10 @@ func escapeControls(text []byte) []byte {
 // lineBytesMax limits one line of a tail. Escaped JSON can be six times as long as the record.
 const lineBytesMax = 7 * metadata.LargeBatchBytesMax
 
-// Tail calls show for each record that matches q. It returns nil when q.Count is reached or the
-// gateway stops.
+// Tail calls show for each record that matches q. It returns nil when q.Count is reached or the gateway stops. Otherwise
+// it returns the first error of show, the error with which the gateway has ended the tail, or that of any [Client] request.
 func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) error) error {
-	body, err := c.get(ctx, "/tail?"+q.encode())
+	body, err := c.Get(ctx, "/tail?"+q.encode())
 	if err != nil {
 		return err
 	}
@@ -160,7 +166,7 @@ func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) e
 	for lines.Scan() {
 		var line struct {
 			TailRecord
-			errorBody
+			ErrorResponse
 		}
 		if err := json.Unmarshal(lines.Bytes(), &line); err != nil {
 			return fmt.Errorf("tail from %s: %w", c.address, err)
@@ -179,11 +185,14 @@ func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) e
 	return lines.Err()
 }
 
-func (c *Client) get(ctx context.Context, path string) (io.ReadCloser, error) {
-	return c.send(ctx, http.MethodGet, path, nil)
+// Get is [Client.Request] with GET and without a body.
+func (c *Client) Get(ctx context.Context, path string) (io.ReadCloser, error) {
+	return c.Request(ctx, http.MethodGet, path, nil)
 }
 
-func (c *Client) send(ctx context.Context, method, path string, body []byte) (io.ReadCloser, error) {
+// Request sends a raw HTTP request, and returns the body of the response, which the caller must close. path may include a query.
+// Only ctx limits its time. Any status but 200 is an error: see [Client].
+func (c *Client) Request(ctx context.Context, method, path string, body []byte) (io.ReadCloser, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://cistern"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
@@ -194,7 +203,7 @@ func (c *Client) send(ctx context.Context, method, path string, body []byte) (io
 // do sends r and returns the body of the response, or the error that the response reports.
 func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
 	if user := os.Getenv("SUDO_USER"); user != "" {
-		r.Header.Set(sudoHeader, url.PathEscape(user))
+		r.Header.Set(SudoHeader, url.PathEscape(user))
 	}
 	resp, err := c.http.Do(r)
 	if outer, ok := errors.AsType[*url.Error](err); ok {
@@ -206,7 +215,7 @@ func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
 		return nil, fmt.Errorf("%s: %w (%w)", c.address, ErrUnreachable, dial.Err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
 		return nil, fmt.Errorf("%s: %w", c.address, ErrNotRunning)
-	case retry.HungUp(err), err != nil && err.Error() == "http: server closed idle connection": // not exported
+	case retry.HungUp(err), err != nil && err.Error() == "http: server closed idle connection": // not ExportMessage
 		return nil, fmt.Errorf("%s: %w", c.address, ErrHungUp)
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w", c.address, err)
@@ -222,15 +231,29 @@ var ErrHungUp = errors.New("the gateway closed the connection: it is stopping, o
 
 // refusal returns the error in a response.
 func refusal(r *http.Response) error {
-	var p errorBody
+	var p ErrorResponse
 	text, _ := io.ReadAll(io.LimitReader(r.Body, lineBytesMax))
 	if json.Unmarshal(escapeControls(text), &p) != nil || p.Error == "" {
 		p.Error = r.Status
 	}
-	for _, known := range []error{ErrNoSite, ErrNoUplink, upgrade.ErrNoPackage} {
+	for _, known := range []error{ErrNoSite, ErrNoUplink, ErrNoPackage} {
 		if p.Error == known.Error() {
 			return known
 		}
 	}
 	return errors.New(p.Error)
 }
+
+// Copy writes the answer of a path, such as /metrics, to w. It returns the error of w, or that of any [Client] request.
+func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
+	body, err := c.Get(ctx, path)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	_, err = io.Copy(w, body)
+	return err
+}
+
+// Protocol is the name of the admin API's protocol at the site port.
+const Protocol = "cistern-admin"

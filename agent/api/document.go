@@ -4,15 +4,12 @@ import (
 	"iter"
 	"time"
 
-	"cistern/agent/config/siteconfig"
-	"cistern/bridge/downlink"
-	"cistern/bridge/drain"
-	"cistern/bridge/mqtt/source"
+	"cistern/agent/config/configdata"
 	"cistern/bridge/problem"
+	"cistern/bridge/status"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/invariant"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 )
 
 // Document is the state of one gateway at one moment. Its JSON is an interface
@@ -23,7 +20,7 @@ type Document struct {
 	Health  []ActiveWarning `json:"health"` // worst first; empty when all is well
 	Storage Storage         `json:"storage"`
 	Streams []Stream        `json:"streams"`
-	Uplink  drain.Uplink    `json:"uplink"`
+	Uplink  status.Uplink   `json:"uplink"`
 	MQTT    MQTT            `json:"mqtt"`
 	Kafka   *Kafka          `json:"kafka,omitempty"` // nil without a listener for Kafka clients
 	Sources []Source        `json:"sources"`
@@ -32,13 +29,13 @@ type Document struct {
 	Board   *Board          `json:"board,omitempty"` // nil until the first inspection
 	Site    *Site           `json:"site,omitempty"`  // nil for a gateway on its own
 
-	Downlink   *downlink.Status `json:"downlink,omitempty"`  // nil without [downlink]
+	Downlink   *status.Downlink `json:"downlink,omitempty"`  // nil without [downlink]
 	Settings   *SettingsState   `json:"settings,omitempty"`  // nil if the site has no settings of its own
 	Quarantine *Quarantine      `json:"set_aside,omitempty"` // nil if the quarantine is empty
 
-	Unproven drain.UnprovenList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
+	Unproven status.UnprovenList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
 
-	Retimed drain.Retimed `json:"timestamps_replaced,omitzero"` // records that have lost their timestamps upstream
+	Retimed status.Retimed `json:"timestamps_replaced,omitzero"` // records that have lost their timestamps upstream
 
 	LastReports []*Report `json:"last_reports,omitempty"` // of the gateways that are dead or have left, if this one has them
 
@@ -66,28 +63,6 @@ type Gateway struct {
 	UptimeSeconds float64   `json:"uptime_seconds"`
 	Clock         string    `json:"clock"`     // synced, kept (by a battery or a host), unsynced or unset
 	TimeZone      string    `json:"time_zone"` // such as "Europe/Berlin, UTC+01:00"
-}
-
-// Storage describes the journal and its file system.
-type Storage struct {
-	segstore.Stats
-	FreeBytes        int64           `json:"free_bytes"`         // of the file system
-	DailyWriteBudget int64           `json:"daily_write_budget"` // bytes; 0 for no budget
-	WriteBudgetWhy   string          `json:"write_budget_why"`
-	WriteAllowance   int64           `json:"write_allowance_bytes"`  // may be written before commits wait for the budget
-	WaitsForBudget   bool            `json:"waits_for_write_budget"` // confirmations did so in the last minute
-	Lost             []segstore.Loss `json:"lost,omitempty"`         // confirmed records that flash lost and no other gateway has; the newest ranges last
-
-	// The first three follow from segstore.Usage. They include the partitions of which this gateway is a follower.
-	CapacityBytes int64    `json:"capacity_bytes"` // disk space that a backlog can take before records may be rejected or dropped
-	BacklogBytes  int64    `json:"backlog_bytes"`  // disk space of the backlog once it is repacked
-	AddedBytes    int64    `json:"added_bytes"`    // disk space that the records since the start would take as a backlog
-	Forecast      Forecast `json:"forecast"`
-}
-
-// BacklogFraction returns the fraction of the capacity that the backlog takes, from 0 to 1.
-func (s *Storage) BacklogFraction() float64 {
-	return min(1, float64(s.BacklogBytes)/float64(max(1, s.CapacityBytes)))
 }
 
 // Stream is one stream and its partitions.
@@ -118,7 +93,7 @@ type Partition struct {
 	LostUnknown    int64   `json:"lost_unknown_bytes,omitempty"` // size of a lost journal end, which may have had more records
 	InQuarantine   int64   `json:"records_set_aside"`            // in this gateway's quarantine now
 	Backlog        Backlog `json:"backlog"`
-	drain.PartitionStatus
+	status.PartitionStatus
 	Replication
 
 	// Set by Document.Complete.
@@ -204,7 +179,7 @@ type Listener struct {
 
 // Source is an external MQTT broker from which the gateway reads.
 type Source struct {
-	source.Status
+	status.SourceStatus
 	Reader string `json:"reader,omitempty"` // the gateway of the site that reads it
 }
 
@@ -233,6 +208,6 @@ type SettingsState struct {
 	Trial       bool                 `json:"trial"`               // it is not confirmed yet
 	IsInherited bool                 `json:"inherited,omitempty"` // it is from before the site, and the other gateways lack it
 	Ignored     []string             `json:"ignored,omitempty"`   // options in it that this version does not know
-	Refused     *siteconfig.Refusal  `json:"refused,omitempty"`
-	Changes     []siteconfig.Outcome `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
+	Refused     *configdata.Refusal  `json:"refused,omitempty"`
+	Changes     []configdata.Outcome `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
 }

@@ -1,13 +1,11 @@
 package api
 
 import (
-	"time"
-
 	"cistern/gossip/metadata"
 )
 
 // Flow describes what flowed through a site before a change, from its devices to its upstream. The health check of a rollout
-// compares the site with it: see trial.HealthCheck. The zero Flow requires nothing.
+// compares the site with it: see rollout.HealthCheck. The zero Flow requires nothing.
 type Flow struct {
 	Clients         map[string]int64 `json:"clients,omitempty"` // connected MQTT clients, by the port of their listener
 	HasKafkaClients bool             `json:"kafka_clients,omitempty"`
@@ -42,41 +40,6 @@ const (
 	Sporadic         // some have arrived in the last minutes, but more may not follow
 	Steady           // the next one is due within a minute or two
 )
-
-// CadenceMeter finds the Cadence of a counter. The zero value is ready. It is not safe for concurrent use.
-type CadenceMeter struct {
-	last     int64
-	isSet    bool
-	arrivals []time.Time // the last times at which the counter had grown, oldest first
-}
-
-const (
-	steadyArrivals = 4 // so that a person who tries a few messages is no steady device
-	minArrivalGap  = 4 * time.Second
-	maxArrivalGap  = time.Minute
-	sporadicFor    = 2 * time.Minute
-)
-
-// Update takes the counter's value, which should happen every few seconds.
-func (m *CadenceMeter) Update(now time.Time, count int64) Cadence {
-	hasGrown := m.isSet && count > m.last
-	m.last, m.isSet = count, true
-	if n := len(m.arrivals); hasGrown && (n == 0 || now.Sub(m.arrivals[n-1]) >= minArrivalGap) {
-		m.arrivals = append(m.arrivals[max(0, n+1-steadyArrivals):], now)
-	}
-	if len(m.arrivals) == 0 {
-		return Silent
-	}
-	latest := m.arrivals[len(m.arrivals)-1]
-	silence, gap := now.Sub(latest), latest.Sub(m.arrivals[0])/(steadyArrivals-1)
-	switch {
-	case len(m.arrivals) == steadyArrivals && gap <= maxArrivalGap && silence <= 2*gap:
-		return Steady
-	case silence <= sporadicFor:
-		return Sporadic
-	}
-	return Silent
-}
 
 // Counts returns the sums of the high watermarks that this gateway knows: of all streams with the records of clients, and of
 // those among them that go upstream.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 
 	"cistern/gossip/base/human"
-	"cistern/gossip/base/metric"
 )
 
 // Forecast is the time until a gateway's disk is full: until it rejects new records, or drops the oldest ones of streams
@@ -96,14 +95,4 @@ func (f Forecast) Short() string {
 		text += "?"
 	}
 	return text
-}
-
-// AddMetrics adds the metrics of the forecast to e, or none unless HasTime.
-func (f Forecast) AddMetrics(e *metric.Exposition, labels ...string) {
-	if !f.HasTime() {
-		return
-	}
-	e.Add("cistern_storage_time_until_full_seconds",
-		"Time until the disk is full: at the backlog's growth while it is filling, otherwise in an outage that began now. Absent if unknown, or if no records arrive.", f.Seconds, labels...)
-	e.Add("cistern_storage_filling", "1 while the backlog grows or the disk is full. Absent together with the time until full.", f.Filling(), labels...)
 }

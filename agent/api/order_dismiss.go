@@ -1,10 +1,10 @@
 package api
 
 // Dismiss ends the warnings about records that were lost, or may have been lost or duplicated: see Code.IsDismissible.
-var Dismiss = order[DismissRequest, DismissResponse](route{pattern: "POST /dismiss"})
+var Dismiss = order[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss"})
 
 // DismissHere is the part of Dismiss that each other gateway of the site carries out, for the losses on its own disk.
-var DismissHere = order[DismissRequest, DismissResponse](route{pattern: "POST /dismiss/here", betweenGateways: true})
+var DismissHere = order[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss/here", BetweenGateways: true})
 
 // DismissRequest is the request of Dismiss.
 type DismissRequest struct {

@@ -8,11 +8,11 @@ import (
 // Orders for the drain.
 var (
 	// PauseDrain stops or resumes the drain of partitions, also of those that other gateways of the site drain.
-	PauseDrain = order[PauseOrder, PauseAnswer](route{pattern: "POST /drain/pause", unavailable: ErrNoUplink, betweenGateways: true, fromPage: true})
+	PauseDrain = order[PauseOrder, PauseAnswer](Route{Pattern: "POST /drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
 	// SkipDrain lets the drain of a partition leave out records.
-	SkipDrain = order[SkipOrder, SkipAnswer](route{pattern: "POST /drain/skip", unavailable: ErrNoUplink})
+	SkipDrain = order[SkipOrder, SkipAnswer](Route{Pattern: "POST /drain/skip", Unavailable: ErrNoUplink})
 	// RetryDrain sends quarantined records to the centre again.
-	RetryDrain = order[RetryOrder, RetryAnswer](route{pattern: "POST /drain/retry", unavailable: ErrNoUplink, betweenGateways: true})
+	RetryDrain = order[RetryOrder, RetryAnswer](Route{Pattern: "POST /drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
 )
 
 // ErrNoUplink is returned for an order to the drain if the gateway has no uplink.

@@ -5,20 +5,19 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	"time"
 
-	"cistern/bridge/drain/replay"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
 // Admin requests for replays. As for an import, the site's key is enough: gateways pass them on to each other.
 var (
 	// ListReplayable returns the partitions that a gateway drains, with the time range that each has stored.
-	ListReplayable = order[ReplayableQuery, []Replayable](route{pattern: "POST /drain/replayable", unavailable: ErrNoUplink, betweenGateways: true})
-	// Client.Replay calls Server.Replay.
-	_ = declare(route{pattern: "POST /drain/replay", serve: (*Server).replay, betweenGateways: true})
+	ListReplayable = order[ReplayableQuery, []Replayable](Route{Pattern: "POST /drain/replayable", Unavailable: ErrNoUplink, BetweenGateways: true})
+	// ReplayRoute is the route of Client.Replay.
+	ReplayRoute = declare(Route{Pattern: "POST /drain/replay", BetweenGateways: true})
 )
 
 const (
@@ -26,8 +25,8 @@ const (
 	ReplayInterval = 500 * time.Millisecond
 	// replaySilence is the time without such a report after which the gateway counts as gone.
 	replaySilence = 30 * time.Second
-	// maxReplayBytes limits a request or a report, which may name every partition.
-	maxReplayBytes = 4 << 20
+	// MaxReplayBytes limits a request or a report, which may name every partition.
+	MaxReplayBytes = 4 << 20
 )
 
 // ReplayableQuery selects partitions for ListReplayable.
@@ -38,7 +37,7 @@ type ReplayableQuery struct {
 // Replayable is a partition that a gateway can replay.
 type Replayable struct {
 	Partition metadata.PartitionID `json:"partition"`
-	Stored    replay.Stored        `json:"stored"`
+	Stored    status.Stored        `json:"stored"`
 }
 
 // ReplayRequest sends stored records upstream again, from all gateways of the site. The replay ends with the connection.
@@ -56,57 +55,18 @@ type ReplayRequest struct {
 // ReplayProgress is the state of a replay, over all gateways that take part.
 type ReplayProgress struct {
 	ID string `json:"id"` // the value of the header cistern.replayed
-	replay.Progress
+	status.Progress
 }
 
-// ReplayFunc carries out a ReplayRequest, and calls report at least once in ReplayInterval, and before it returns. It returns an
-// error without a report if it can't begin. Records that were not sent are no error: see replay.Progress.Problems.
-type ReplayFunc func(ctx context.Context, r ReplayRequest, report func(ReplayProgress)) error
-
-// replayLine is one line of the response. Without the last one, the replay has not finished.
-type replayLine struct {
+// ReplayLine is one line of the response. Without the last one, the replay has not finished.
+type ReplayLine struct {
 	Progress *ReplayProgress `json:"progress,omitempty"` // nil in the last line
 	Error    string          `json:"error,omitempty"`
 }
 
-var errReplayStopped = errors.New("the gateway is stopping")
-
-func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
-	var request ReplayRequest
-	if err := readOrder(w, r, &request, maxReplayBytes); err != nil {
-		writeJSON(w, http.StatusBadRequest, errorBody{fmt.Sprintf("bad request: %v", err)})
-		return
-	}
-	if s.Replay == nil {
-		http.NotFound(w, r)
-		return
-	}
-	ctx, cancel := context.WithCancel(r.Context())
-	defer cancel()
-	control, lines, hasBegun := http.NewResponseController(w), json.NewEncoder(w), false
-	write := func(line replayLine) {
-		hasBegun = true
-		_ = control.SetWriteDeadline(time.Now().Add(transferTimeout))
-		if lines.Encode(line) != nil || control.Flush() != nil {
-			cancel()
-		}
-	}
-	w.Header().Set("Content-Type", "application/x-ndjson")
-	err := s.Replay(ctx, request, func(p ReplayProgress) { write(replayLine{Progress: &p}) })
-	if err != nil && ctx.Err() != nil { // or the client has gone, and reads no error
-		err = errReplayStopped
-	}
-	switch {
-	case err == nil:
-		write(replayLine{})
-	case hasBegun:
-		write(replayLine{Error: err.Error()})
-	default:
-		writeJSON(w, http.StatusUnprocessableEntity, errorBody{err.Error()})
-	}
-}
-
-// Replay is a ReplayFunc at the client's gateway. It returns nil only if the gateway has reported the end of the replay.
+// Replay sends stored records upstream again, and calls report with the progress. It returns nil only if the gateway has reported the
+// end of the replay. It returns [ErrNoUplink] if the gateway has no uplink, an error if the gateway falls silent, and otherwise those of any
+// [Client] request. Records that were not sent are no error: see the progress's Problems.
 func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(ReplayProgress)) error {
 	request, err := json.Marshal(r)
 	if err != nil {
@@ -115,18 +75,18 @@ func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(Replay
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	// Before its first report, the gateway may wait for others that don't respond.
-	silence := time.AfterFunc(2*orderTimeout+replaySilence, func() { cancel(errors.New("the gateway does not respond")) })
+	silence := time.AfterFunc(2*RequestTimeout+replaySilence, func() { cancel(errors.New("the gateway does not respond")) })
 	defer silence.Stop()
-	body, err := c.send(ctx, http.MethodPost, "/drain/replay", request)
+	body, err := c.Request(ctx, http.MethodPost, "/drain/replay", request)
 	if err != nil {
 		return causeOr(ctx, err)
 	}
 	defer body.Close()
 	lines := bufio.NewScanner(body)
-	lines.Buffer(nil, maxReplayBytes)
+	lines.Buffer(nil, MaxReplayBytes)
 	for lines.Scan() {
 		silence.Stop()
-		var line replayLine
+		var line ReplayLine
 		if json.Unmarshal(escapeControls(lines.Bytes()), &line) != nil {
 			break // it was cut short
 		}

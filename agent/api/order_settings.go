@@ -3,43 +3,42 @@ package api
 import (
 	"context"
 	"errors"
-	"net/http"
 	"net/url"
+	"time"
 
-	"cistern/agent/admin/backup"
-	"cistern/agent/config"
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 )
 
-// maxDocumentBytes is the size of a request with a settings.Document.
+// maxDocumentBytes is the size of a request with a configdata.Document.
 const maxDocumentBytes = 4 << 20
 
-// Admin requests for the site config: see package settings. A standalone gateway takes them as well.
+// Admin requests for the site config: see package siteconfig. A standalone gateway takes them as well.
 var (
 	// GetSettings returns the documents of the site, without the contents of their files, and the gateways' reports.
-	GetSettings = query[*siteconfig.Site](route{pattern: "GET /config", unavailable: errNoSettings})
+	GetSettings = query[*configdata.Site](Route{Pattern: "GET /config", Unavailable: ErrNoSiteConfig})
 	// ValidateSettings returns the errors that this gateway's configuration would have with a document. It changes nothing.
-	ValidateSettings = order[siteconfig.Document, config.Errors](route{pattern: "POST /config/validate", unavailable: errNoSettings, bytesMax: maxDocumentBytes, audit: notAudited})
+	ValidateSettings = order[configdata.Document, configdata.Errors](Route{Pattern: "POST /config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Audit: AuditNever})
 	// ProposeSettings begins the rollout of a document to all gateways. Files that the site has may lack their content.
-	ProposeSettings = action[Proposal](route{pattern: "POST /config/propose", unavailable: errNoSettings, bytesMax: maxDocumentBytes})
+	ProposeSettings = action[Proposal](Route{Pattern: "POST /config/propose", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CheckRollout runs the health check for the proposed document.
-	CheckRollout = query[RolloutHealth](route{pattern: "GET /config/health", unavailable: errNoSettings})
+	CheckRollout = query[RolloutHealth](Route{Pattern: "GET /config/health", Unavailable: ErrNoSiteConfig})
 	// ConfirmSettings commits the proposed document if it passes the health check. The request is that document with Confirmed set,
 	// and a signature for this.
-	ConfirmSettings = action[siteconfig.Document](route{pattern: "POST /config/confirm", unavailable: errNoSettings, bytesMax: maxDocumentBytes})
+	ConfirmSettings = action[configdata.Document](Route{Pattern: "POST /config/confirm", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CancelSettings rolls a revision back.
-	CancelSettings = action[siteconfig.Cancellation](route{pattern: "POST /config/cancel", unavailable: errNoSettings})
+	CancelSettings = action[configdata.Cancellation](Route{Pattern: "POST /config/cancel", Unavailable: ErrNoSiteConfig})
 	// GetBackup returns the site's configuration and users, with their secrets.
-	GetBackup = order[struct{}, *backup.Backup](route{pattern: "POST /backup", unavailable: errNoSettings})
+	GetBackup = order[struct{}, *Backup](Route{Pattern: "POST /backup", Unavailable: ErrNoSiteConfig})
 	// PrepareRestore is GetBackup for the comparison with a backup. It has a name of its own for the audit log.
-	PrepareRestore = order[struct{}, *backup.Backup](route{pattern: "POST /restore/prepare", unavailable: errNoSettings})
+	PrepareRestore = order[struct{}, *Backup](Route{Pattern: "POST /restore/prepare", Unavailable: ErrNoSiteConfig})
 )
 
-var errNoSettings = errors.New("this gateway has no settings of a site")
+// ErrNoSiteConfig is the response of a gateway that does not serve the requests for the site config. A client gets only its text.
+var ErrNoSiteConfig = errors.New("this gateway has no settings of a site")
 
 // Proposal is the request of ProposeSettings.
 type Proposal struct {
-	siteconfig.Document
+	configdata.Document
 	Force bool `json:"force,omitempty"` // the gateways only have to run it
 }
 
@@ -49,15 +48,31 @@ type RolloutHealth struct {
 	IsUpstreamUnchecked bool   `json:"upstream_unchecked,omitempty"` // no gateway was connected to it before the change
 }
 
-// Layers returns the inputs of the gateway's effective configuration.
-func (c *Client) Layers(ctx context.Context) (config.Layers, error) {
-	return read[config.Layers](ctx, c, "/config/layers", url.Values{})
+// Layers returns the inputs of the gateway's effective configuration. Its errors are those of any [Client] request.
+func (c *Client) Layers(ctx context.Context) (Layers, error) {
+	return read[Layers](ctx, c, "/config/layers", url.Values{})
 }
 
-func (s *Server) layers(w http.ResponseWriter, _ *http.Request) {
-	if s.Layers == nil {
-		writeJSON(w, http.StatusConflict, errorBody{errNoSettings.Error()})
-		return
-	}
-	writeJSON(w, http.StatusOK, s.Layers())
+// Layers are the inputs from which a gateway has computed its configuration. Convert them to config.Layers to repeat that.
+type Layers struct {
+	Local []configdata.Text `json:"local"`          // the file, then the overlay
+	Site  string            `json:"site"`           // the TOML text of the site config; "" for none
+	Env   map[string]string `json:"env"`            // the environment variables that they use
+	Data  string            `json:"data,omitempty"` // see config.Sources.Data
+}
+
+// Backup is the content of a backup. Package backup reads and writes it as an archive.
+type Backup struct {
+	Manifest BackupManifest      `json:"manifest"`
+	Config   configdata.Snapshot `json:"config"`
+	Users    []byte              `json:"users"` // a password file, with the names of removed users
+	Local    []configdata.Text   `json:"local"`
+}
+
+// BackupManifest describes a backup.
+type BackupManifest struct {
+	Format  int       `json:"format"`
+	Site    string    `json:"site"`
+	Gateway string    `json:"gateway"`
+	Time    time.Time `json:"time"`
 }

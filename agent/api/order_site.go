@@ -8,13 +8,13 @@ import (
 // Orders for a site. Each of its gateways takes them.
 var (
 	// Evacuate lets other gateways lead the partitions of the named one. With On false that gateway may lead again.
-	Evacuate = action[MemberOrder](route{pattern: "POST /site/evacuate", unavailable: ErrNoSite})
+	Evacuate = action[MemberOrder](Route{Pattern: "POST /site/evacuate", Unavailable: ErrNoSite})
 	// RemoveMember removes a gateway from the site for good. Others get its replicas.
-	RemoveMember = action[MemberOrder](route{pattern: "POST /site/remove", unavailable: ErrNoSite})
+	RemoveMember = action[MemberOrder](Route{Pattern: "POST /site/remove", Unavailable: ErrNoSite})
 	// Elect makes another gateway the leader of a partition.
-	Elect = order[ElectOrder, ElectAnswer](route{pattern: "POST /site/elect", unavailable: ErrNoSite})
+	Elect = order[ElectOrder, ElectAnswer](Route{Pattern: "POST /site/elect", Unavailable: ErrNoSite})
 	// Invite opens an invitation to the site: see package invite.
-	Invite = order[Invitation, Invitation](route{pattern: "POST /site/invite", unavailable: ErrNoSite})
+	Invite = order[Invitation, Invitation](Route{Pattern: "POST /site/invite", Unavailable: ErrNoSite})
 )
 
 // ElectOrder requests another leader of a partition.

@@ -8,103 +8,44 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/bridge/export"
-	"cistern/gossip/metadata"
+	"cistern/bridge/transfer"
 )
 
 // Orders for exports and imports.
 var (
 	// MoveExported lets the drain leave out records that were exported.
-	MoveExported = order[export.MoveOrder, export.MoveResult](route{pattern: "POST /export/move"})
-	// Client.Export and Client.Import call Server.Transfer.
-	_ = declare(route{pattern: "GET /export", serve: (*Server).export, audit: asExport})
-	_ = declare(route{pattern: "POST /import", serve: (*Server).importChunk, betweenGateways: true, audit: inParts})
+	MoveExported = order[transfer.MoveOrder, transfer.MoveResult](Route{Pattern: "POST /export/move"})
+	// ExportRoute is the route of Client.Export.
+	ExportRoute = declare(Route{Pattern: "GET /export", Audit: AuditAsExport})
+	// ImportRoute is the route of Client.Import.
+	ImportRoute = declare(Route{Pattern: "POST /import", BetweenGateways: true, Audit: AuditInParts})
 )
 
-// RecordTransfer exports stored records, and imports those of another gateway.
-type RecordTransfer interface {
-	Export(ctx context.Context, q export.Query, give func(*export.Piece) error) error
-	export.Importer
+// ExportMessage is one message of an export.
+type ExportMessage struct {
+	Piece   *transfer.Piece // nil in the last message
+	Ended   bool            // this is the last message
+	Problem string          // error that ended the export; "" if it is complete
 }
 
-const (
-	// transferTimeout is for one piece of an export or import. The client may write a whole file to a
-	// slow USB stick meanwhile.
-	transferTimeout = 5 * time.Minute
-	// chunkHeadMax is the maximum size of a chunk without its batches.
-	chunkHeadMax = 16 << 10
-)
-
-// exported is one message of an export.
-type exported struct {
-	Piece   *export.Piece // nil in the last message
-	Ended   bool          // this is the last message
-	Problem string        // error that ended the export; "" if it is complete
-}
-
-// export writes the records that match the query.
-func (s *Server) export(w http.ResponseWriter, r *http.Request) {
-	var q export.Query
-	if err := json.Unmarshal([]byte(r.URL.Query().Get("q")), &q); err != nil {
-		writeJSON(w, http.StatusBadRequest, errorBody{fmt.Sprintf("bad query: %v", err)})
-		return
-	}
-	control, out := http.NewResponseController(w), msgpack.NewEncoder(w)
-	last := exported{Ended: true}
-	err := s.Transfer.Export(r.Context(), q, func(p *export.Piece) error {
-		_ = control.SetWriteDeadline(time.Now().Add(transferTimeout))
-		return out.Encode(exported{Piece: p})
-	})
-	if err != nil {
-		last.Problem = err.Error()
-	}
-	_ = out.Encode(last) // fails only if the client has gone
-}
-
-// importChunk stores a chunk, and answers when its records are confirmed. Only one chunk is in
-// memory at a time.
-func (s *Server) importChunk(w http.ResponseWriter, r *http.Request) {
-	select {
-	case s.imports <- struct{}{}:
-		defer func() { <-s.imports }()
-	case <-r.Context().Done():
-		return
-	}
-	control := http.NewResponseController(w)
-	_ = control.SetReadDeadline(time.Now().Add(transferTimeout))
-	_ = control.SetWriteDeadline(time.Now().Add(2 * transferTimeout))
-	var c export.Chunk
-	if err := msgpack.NewDecoder(http.MaxBytesReader(w, r.Body, metadata.LargeBatchBytesMax+chunkHeadMax)).Decode(&c); err != nil {
-		writeJSON(w, http.StatusBadRequest, errorBody{fmt.Sprintf("bad chunk: %v", err)})
-		return
-	}
-	_ = control.SetReadDeadline(time.Time{}) // see readOrder
-	t, err := s.Transfer.Import(r.Context(), c)
-	if err != nil {
-		writeJSON(w, http.StatusUnprocessableEntity, errorBody{err.Error()})
-		return
-	}
-	writeJSON(w, http.StatusOK, t)
-}
-
-// Export implements export.Source.
-func (c *Client) Export(ctx context.Context, q export.Query, give func(*export.Piece) error) error {
+// Export calls give with the records that match q, and implements export.Source. It returns the first error of give, the error with
+// which the gateway has ended the export, or that of any [Client] request. An export that is cut short is an error.
+func (c *Client) Export(ctx context.Context, q transfer.Query, give func(*transfer.Piece) error) error {
 	text, err := json.Marshal(q)
 	if err != nil {
 		return err
 	}
-	body, err := c.get(ctx, "/export?q="+url.QueryEscape(string(text)))
+	body, err := c.Get(ctx, "/export?q="+url.QueryEscape(string(text)))
 	if err != nil {
 		return err
 	}
 	defer body.Close()
 	in := msgpack.NewDecoder(bufio.NewReader(body))
 	for {
-		var m exported
+		var m ExportMessage
 		if err := in.Decode(&m); err != nil {
 			return fmt.Errorf("export from %s: %w", c.address, err)
 		}
@@ -120,18 +61,19 @@ func (c *Client) Export(ctx context.Context, q export.Query, give func(*export.P
 	}
 }
 
-// Move implements export.Source.
-func (c *Client) Move(ctx context.Context, o export.MoveOrder) (export.MoveResult, error) {
+// Move sends MoveExported, and implements export.Source. Its errors are those of any [Client] request.
+func (c *Client) Move(ctx context.Context, o transfer.MoveOrder) (transfer.MoveResult, error) {
 	return MoveExported.Send(ctx, c, o)
 }
 
-// Import implements export.Importer.
-func (c *Client) Import(ctx context.Context, chunk export.Chunk) (t export.ImportResult, err error) {
+// Import stores a chunk of an export, and implements export.Importer. Its errors are those of any [Client] request. After an
+// error, the same chunk can be sent again.
+func (c *Client) Import(ctx context.Context, chunk transfer.Chunk) (t transfer.ImportResult, err error) {
 	b, err := msgpack.Marshal(chunk)
 	if err != nil {
 		return t, err
 	}
-	body, err := c.send(ctx, http.MethodPost, "/import", b)
+	body, err := c.Request(ctx, http.MethodPost, "/import", b)
 	if err != nil {
 		return t, err
 	}

@@ -1,21 +1,23 @@
 package api
 
-import "cistern/bridge/auth/users"
+import (
+	"cistern/bridge/auth/userlist"
+)
 
 // Admin requests for the user store: see package users.
 var (
 	// PutUsers adds, changes or removes users, at all gateways of the site.
-	PutUsers = action[UserChanges](route{pattern: "POST /users", bytesMax: MaxUserChanges * (4 << 10)})
+	PutUsers = action[UserChanges](Route{Pattern: "POST /users", MaxBytes: MaxUserChanges * (4 << 10)})
 	// GetUsers returns the users without their hashes.
-	GetUsers = query[*users.List](route{pattern: "GET /users"})
+	GetUsers = query[*userlist.List](Route{Pattern: "GET /users"})
 	// ExportUsers returns the users with their hashes.
-	ExportUsers = order[struct{}, *users.List](route{pattern: "POST /users/export"})
+	ExportUsers = order[struct{}, *userlist.List](Route{Pattern: "POST /users/export"})
 	// GetLogins returns the gateway's listeners that need no password, and the ACL rules of a user.
-	GetLogins = order[UserQuery, *Logins](route{pattern: "GET /logins"})
+	GetLogins = order[UserQuery, *Logins](Route{Pattern: "GET /logins"})
 )
 
 // UserChanges is the request of PutUsers.
-type UserChanges []users.Change
+type UserChanges []userlist.Change
 
 // MaxUserChanges is the number of changes that fit into one request, and that a small board can verify in time.
 const MaxUserChanges = 256

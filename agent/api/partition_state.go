@@ -3,8 +3,7 @@ package api
 import (
 	"slices"
 
-	"cistern/bridge/drain"
-	"cistern/gossip/metadata"
+	"cistern/bridge/status"
 )
 
 // Complete sets the state of each partition, and the time until its waiting records are sent. So the commands and the web
@@ -20,12 +19,12 @@ func (d *Document) Complete() {
 }
 
 // standstill has the states of a partition that is not drained now.
-var standstill = []string{drain.StateOff, drain.StateConnecting, drain.StateRetrying, drain.StateStopped, drain.StatePaused, drain.StateMending}
+var standstill = []string{status.StateOff, status.StateConnecting, status.StateRetrying, status.StateStopped, status.StatePaused, status.StateMending}
 
 // IsHalted reports whether the drain of a partition has stopped, or waits for the hours of the uplink's schedule.
 func (d *Document) IsHalted(p *Partition) bool {
 	pacing := d.Uplink.Pacing
-	return slices.Contains(standstill, p.State) || p.State == drain.StatePaced && pacing != nil && !pacing.Open
+	return slices.Contains(standstill, p.State) || p.State == status.StatePaced && pacing != nil && !pacing.Open
 }
 
 // TimeLeft returns the seconds until the present backlog is drained, or nil if that is unknown.
@@ -45,7 +44,7 @@ func partitionState(d *Document, s *Stream, p *Partition) string {
 	case d.Site != nil && p.Leader == "":
 		return "no leader"
 	case p.Paused:
-		return drain.StatePaused
+		return status.StatePaused
 	case d.Site != nil && p.Role == RoleFollower && p.State == "":
 		return "follows " + p.Leader
 	case d.Site != nil && p.Role == "":
@@ -61,6 +60,3 @@ func partitionState(d *Document, s *Stream, p *Partition) string {
 	}
 	return "no uplink"
 }
-
-// isKept reports whether the stream has messages of devices that never go to the centre.
-func (s *Stream) isKept() bool { return s.SiteOnly && !metadata.IsReserved(s.Name) }

@@ -3,13 +3,13 @@ package api
 import (
 	"testing"
 
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 )
 
 func TestSecondsLeft(t *testing.T) {
-	up, backlog := drain.Uplink{State: "up"}, Backlog{Records: 3600, OldestSeconds: 7500}
-	for state, isKnown := range map[string]bool{drain.StateDraining: true, drain.StatePaused: false, drain.StateRetrying: false} {
-		p := Partition{Backlog: backlog, PartitionStatus: drain.PartitionStatus{State: state}}
+	up, backlog := status.Uplink{State: "up"}, Backlog{Records: 3600, OldestSeconds: 7500}
+	for state, isKnown := range map[string]bool{status.StateDraining: true, status.StatePaused: false, status.StateRetrying: false} {
+		p := Partition{Backlog: backlog, PartitionStatus: status.PartitionStatus{State: state}}
 		p.RecordsPerSecond = 100
 		d := Document{Uplink: up, Streams: []Stream{{Partitions: []Partition{p}}}}
 		d.Complete()

@@ -36,7 +36,7 @@ type Refusal struct {
 type Retry struct {
 	Partition string `json:"partition"`
 	Records   int64  `json:"records"` // left to send
-	State     string `json:"state"`   // as in drain.PartitionStatus
+	State     string `json:"state"`   // as in status.PartitionStatus
 	Error     string `json:"error,omitempty"`
 }
 
@@ -79,7 +79,7 @@ func (q *Quarantine) String() string {
 	for _, r := range slices.Backward(q.Reasons) {
 		reasons = append(reasons, fmt.Sprintf("%s for %s", human.Count(r.Records), r.Reason))
 	}
-	text := joinNames(streams)
+	text := human.Names(streams)
 	if len(reasons) > 1 {
 		text += ", " + strings.Join(reasons, ", ")
 	}
@@ -96,12 +96,12 @@ func (q *Quarantine) String() string {
 		retries = append(retries, one)
 	}
 	if len(retries) > 0 {
-		text += "; being sent again: " + joinNames(retries)
+		text += "; being sent again: " + human.Names(retries)
 	}
 	return text
 }
 
 // GatewaysWithQuarantine returns the names of the other gateways that have records in their quarantine.
 func (s *Site) GatewaysWithQuarantine() []string {
-	return s.othersAlive(func(m *Member) bool { return m.HasQuarantine })
+	return s.OthersAlive(func(m *Member) bool { return m.HasQuarantine })
 }

@@ -2,18 +2,14 @@ package api
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
-	"math"
 	"slices"
-	"strings"
 	"time"
 
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/human"
-	"cistern/gossip/metadata"
 )
 
 // ReportVersion is the version of the format of a Report. New fields don't change it.
@@ -24,8 +20,8 @@ const (
 	ReportBytesMax    = 64 << 10 // of the JSON; larger reports are ignored
 	ReportStreamsMax  = 32
 	ReportWarningsMax = 8
-	reportDetailMax   = 300 // bytes of a warning's detail
-	reportNameMax     = 32  // bytes of the device and the user in a Subject
+	ReportDetailMax   = 300 // bytes of a warning's detail
+	ReportNameMax     = 32  // bytes of the device and the user in a Subject
 )
 
 // Report is the short state of one gateway. The gateway sends it to the centre about once a minute, and at
@@ -48,8 +44,8 @@ type Report struct {
 	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that never go to the centre, at most ReportStreamsMax
 	Durability  Durability     `json:"durability,omitzero"`
 	Rates       Rates          `json:"rates"`
-	Uplink      string         `json:"uplink"`           // as in drain.Uplink.State
-	Centre      string         `json:"centre,omitempty"` // as in drain.Uplink.Kind
+	Uplink      string         `json:"uplink"`           // as in status.Uplink.State
+	Centre      string         `json:"centre,omitempty"` // as in status.Uplink.Kind
 	Devices     int64          `json:"devices"`          // connected MQTT clients
 
 	Leads           int      `json:"leads"`                      // partitions
@@ -63,7 +59,7 @@ type Report struct {
 	CardLifeUsed *float64 `json:"card_life_used,omitempty"` // percent; nil if the card does not report it
 	Celsius      *float64 `json:"celsius,omitempty"`        // of the hottest sensor; nil without a sensor
 
-	Changes []siteconfig.Outcome `json:"settings_changes,omitempty"` // as in SettingsState
+	Changes []configdata.Outcome `json:"settings_changes,omitempty"` // as in SettingsState
 
 	Warnings     []ActiveWarning `json:"warnings"`                // worst first, each with its advice; at most ReportWarningsMax
 	MoreWarnings int             `json:"more_warnings,omitempty"` // number of warnings that are left out
@@ -102,36 +98,6 @@ func ReportKey(site, gateway, id string) string {
 	return site + "/" + gateway + "@" + id
 }
 
-// NewReport returns the report of the gateway that d describes. The next one has to follow within next. It is 0 for the
-// last report before a stop.
-func NewReport(d *Document, next time.Duration) *Report {
-	r := &Report{
-		Version: ReportVersion, Site: d.Gateway.Site, Gateway: d.Gateway.Name, ID: d.Gateway.ID, Software: d.Gateway.Version,
-		Time: time.Now().UTC().Truncate(time.Second), Clock: d.Gateway.Clock, NextSeconds: int(math.Ceil(next.Seconds())),
-		Started: d.Gateway.Started.UTC().Truncate(time.Second),
-		Uplink:  d.Uplink.State, Centre: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes, Forecast: d.Storage.Forecast,
-		Rates: Rates{roundRate(d.MQTT.ReceivedPerSecond), roundRate(d.Uplink.RecordsPerSecond), roundRate(d.Uplink.BytesPerSecond)},
-	}
-	r.addStreams(d)
-	r.Durability = d.Durability()
-	r.Left = d.Site.Names(func(m *Member) bool { return m.State == MemberLeft })
-	r.Away = d.Site.Names((*Member).IsDead)
-	r.addBoard(d.Board)
-	for _, o := range cmp.Or(d.Settings, new(SettingsState)).Changes {
-		o.Reason = shorten(o.Reason, reportDetailMax)
-		r.Changes = append(r.Changes, o)
-	}
-	all := d.Warnings()
-	r.Warnings = slices.Clone(all[:min(len(all), ReportWarningsMax)])
-	r.MoreWarnings = len(all) - len(r.Warnings)
-	for i := range r.Warnings {
-		w := &r.Warnings[i]
-		w.Since = w.Since.UTC().Truncate(time.Second)
-		w.Detail = shorten(w.Detail, reportDetailMax)
-	}
-	return r
-}
-
 // Warnings returns the warnings for a verdict. Those are Health, and SiteForming already within its grace period: that spares
 // logs and alerts at a start, but devices can't connect meanwhile.
 func (d *Document) Warnings() []ActiveWarning {
@@ -141,117 +107,8 @@ func (d *Document) Warnings() []ActiveWarning {
 	return append([]ActiveWarning{{Warning: SiteForming.Warning(), Detail: d.Site.WaitsFor, Since: d.Gateway.Started}}, d.Health...)
 }
 
-// addStreams sums the partitions that the gateway answers for, by the streams' names at the centre.
-func (r *Report) addStreams(d *Document) {
-	byName := map[string]*Backlog{}
-	for i := range d.Streams {
-		s := &d.Streams[i]
-		if metadata.IsReserved(s.Name) && s.Origin == "" {
-			continue
-		}
-		backlog := r.countPartitions(d, s)
-		if s.isKept() && len(r.SiteOnly) < ReportStreamsMax {
-			r.SiteOnly = append(r.SiteOnly, s.Name)
-		}
-		if s.SiteOnly {
-			continue
-		}
-		name := cmp.Or(s.Origin, s.Name)
-		sum := byName[name]
-		if sum == nil {
-			sum = &Backlog{OldestSeconds: -1}
-			byName[name] = sum
-		}
-		sum.Add(backlog)
-		if s.Parked != nil && s.Parked.Records > 0 { // without confirmed records, the age is that of unconfirmed ones
-			sum.Add(Backlog{s.Parked.Records, s.Parked.Bytes, s.Parked.OldestSeconds})
-		}
-	}
-	r.Backlog.OldestSeconds = -1
-	r.Streams = make([]ReportStream, 0, len(byName)) // [] in JSON, not null
-	for name, b := range byName {
-		b.OldestSeconds = float64(int64(b.OldestSeconds))
-		r.Backlog.Add(*b)
-		r.Streams = append(r.Streams, ReportStream{name, *b})
-	}
-	slices.SortFunc(r.Streams, func(a, b ReportStream) int {
-		return cmp.Or(cmp.Compare(b.Backlog.Records, a.Backlog.Records), cmp.Compare(a.Name, b.Name))
-	})
-	r.MoreStreams = max(0, len(r.Streams)-ReportStreamsMax)
-	r.Streams = r.Streams[:len(r.Streams)-r.MoreStreams]
-}
-
-// countPartitions counts the partitions of s that the gateway answers for, and returns their backlog.
-func (r *Report) countPartitions(d *Document, s *Stream) Backlog {
-	sum := Backlog{OldestSeconds: -1}
-	for i := range s.Partitions {
-		p := &s.Partitions[i]
-		if !d.answersFor(p, r.NextSeconds == 0) {
-			continue
-		}
-		sum.Add(p.Backlog)
-		if d.Site == nil || p.Role == RoleLeader {
-			r.Leads++
-		}
-		if p.UnderReplicated {
-			r.UnderReplicated++
-		}
-		if d.Site != nil && p.Leader == "" {
-			r.Leaderless++
-		}
-	}
-	return sum
-}
-
-// answersFor reports whether the gateway counts a partition in its reports: it leads the partition. If the
-// leader is not in touch, it is the first replica in touch that does. A gateway that stops counts only
-// partitions that it can't hand over.
-func (d *Document) answersFor(p *Partition, stops bool) bool {
-	if d.Site == nil || p.Leader == d.Gateway.Name && !stops {
-		return true
-	}
-	inTouch := func(name string) bool {
-		m := d.Site.Member(name)
-		return m != nil && (m.Self || m.isPresent()) && !(m.Self && stops)
-	}
-	if inTouch(p.Leader) {
-		return false
-	}
-	candidates := slices.Concat(p.ISR, p.ELR, p.Replicas) // one that lags behind knows only a part of the backlog
-	first := slices.IndexFunc(candidates, inTouch)
-	if first < 0 {
-		return p.Leader == d.Gateway.Name
-	}
-	return candidates[first] == d.Gateway.Name
-}
-
-// addBoard adds the wear of the journal's card, and the highest temperature.
-func (r *Report) addBoard(b *Board) {
-	if b == nil {
-		return
-	}
-	for i := range b.Disks {
-		if used := b.Disks[i].LifeUsed(); b.Disks[i].Device == b.DataOn && used > 0 {
-			r.CardLifeUsed = new(float64(used))
-		}
-	}
-	if len(b.Temperatures) > 0 {
-		r.Celsius = new(b.Hottest())
-	}
-}
-
-// roundRate rounds to one decimal, which keeps the JSON short.
-func roundRate(r float64) float64 { return math.Round(r*10) / 10 }
-
-// shorten returns at most sizeMax bytes of s, and an ellipsis if it was longer.
-func shorten(s string, sizeMax int) string {
-	if len(s) <= sizeMax {
-		return s
-	}
-	return strings.ToValidUTF8(s[:sizeMax], "") + "…"
-}
-
-// Report returns the gateway's report as JSON. It may have fields that this version does not know.
+// Report returns the gateway's report as JSON. It may have fields that this version does not know. It returns an error for a
+// report above ReportBytesMax, and otherwise those of any [Client] request.
 func (c *Client) Report(ctx context.Context) ([]byte, error) {
 	value, err := call[json.RawMessage](ctx, c, "GET /report", nil)
 	if err != nil {

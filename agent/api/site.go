@@ -3,28 +3,24 @@ package api
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
-	"cistern/gossip"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
-	"cistern/gossip/quorum"
-	"cistern/gossip/vip"
-	"cistern/segstore/forward"
-	"cistern/segstore/replica"
 )
 
 // Site is the site as this gateway knows it. While the network is cut, gateways can
 // know different things.
 type Site struct {
-	Name    string        `json:"name"`
-	ID      string        `json:"id"` // random, made when the site was formed; "" until then
-	Formed  bool          `json:"formed"`
-	Members []Member      `json:"members"` // by name; this gateway is one of them
-	Quorum  quorum.Status `json:"quorum"`
+	Name    string   `json:"name"`
+	ID      string   `json:"id"` // random, made when the site was formed; "" until then
+	Formed  bool     `json:"formed"`
+	Members []Member `json:"members"` // by name; this gateway is one of them
+	Quorum  Quorum   `json:"quorum"`
 
-	Address *vip.Status `json:"address,omitempty"` // for devices; nil if this gateway knows of none
+	Address *VirtualIP `json:"address,omitempty"` // for devices; nil if this gateway knows of none
 
 	ReplaceSeconds float64 `json:"replace_seconds"` // a gateway may be away this long until others take its replicas over
 
@@ -45,8 +41,8 @@ type Site struct {
 	// still log in.
 	UsersUnsigned []string `json:"users_unsigned,omitempty"`
 	UsersIgnored  []string `json:"users_ignored,omitempty"`
-	replica.Stats
-	Parking forward.Counts `json:"parking"` // since the start of the process
+	ReplicaStats
+	Parking ParkingStats `json:"parking"` // since the start of the process
 
 	MayPark bool            `json:"may_park,omitempty"` // a gateway may acknowledge records that no other one knows of
 	Losses  []metadata.Loss `json:"losses,omitempty"`   // not dismissed yet; without those in this gateway's Storage and Streams
@@ -65,40 +61,6 @@ type Mending struct {
 	Awaits    []string `json:"awaits"`   // gateways that may have the records, and are not in touch or can't check now
 	Unproven  []string `json:"unproven"` // gateways that sent records of which this gateway can't prove that they are the same
 	Reason    string   `json:"reason"`
-}
-
-// mendingTexts describes each range in Mending, with its cure.
-func (s *Site) mendingTexts() (all []string) {
-	for _, m := range s.Mending {
-		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, m.cure(s)))
-	}
-	return all
-}
-
-// cure returns the steps that bring the records back. If no other gateway can help, the cause is
-// this gateway's flash.
-func (m *Mending) cure(s *Site) string {
-	var all, away, alive []string
-	for _, name := range m.Awaits {
-		if member := s.Member(name); member != nil && member.State == MemberAlive {
-			alive = append(alive, name)
-		} else {
-			away = append(away, name)
-		}
-	}
-	if len(away) > 0 {
-		all = append(all, "bring "+strings.Join(away, " or ")+" back; `cistern site remove NAME` if one is gone for good")
-	}
-	if len(alive) > 0 {
-		all = append(all, "waiting for "+strings.Join(alive, " or ")+", which is up but has not sent them ("+m.Reason+")")
-	}
-	if len(m.Unproven) > 0 {
-		all = append(all, "let "+strings.Join(m.Unproven, " or ")+" lead (`cistern site evacuate` with this gateway's name): this gateway can't prove that their records are the same")
-	}
-	if len(all) == 0 {
-		return m.Reason + ": replace the card, or make room"
-	}
-	return strings.Join(all, "; ")
 }
 
 // States of a Member, as gossip reports them.
@@ -131,7 +93,7 @@ type Member struct {
 	Leads       int             `json:"leads"`     // number of partitions
 	Replicas    int             `json:"replicas"`  // number of partitions with a replica there
 
-	gossip.Meta
+	Meta
 
 	Unreplicated int64 `json:"records_unreplicated,omitempty"` // see metadata.Member
 }
@@ -139,32 +101,32 @@ type Member struct {
 // IsDead reports whether gossip can't reach the member, although it was not stopped. A gateway that has just started
 // does not know the others yet.
 func (m *Member) IsDead() bool {
-	return m.State == MemberDead || m.State == MemberUnknown && time.Since(m.Since) > electionGrace
+	return m.State == MemberDead || m.State == MemberUnknown && time.Since(m.Since) > ElectionGrace
 }
 
 // Replication describes the replicas of a partition. It is zero on a site of one. If
 // Role is "", this gateway has no replica, and does not know the partition's offsets.
 type Replication struct {
-	Role            string           `json:"role,omitempty"`   // of this gateway: leader, follower or ""
-	Leader          string           `json:"leader,omitempty"` // name; "": no leader
-	Awaits          string           `json:"awaits,omitempty"` // without a leader: the gateways or the card that could lead
-	LeaderEpoch     int32            `json:"leader_epoch,omitempty"`
-	Drainer         string           `json:"drainer,omitempty"` // gateway that drains the partition: the leader, or another in-sync replica
-	DrainEpoch      int32            `json:"drain_epoch,omitempty"`
-	Replicas        []string         `json:"replicas,omitempty"` // the preferred leader first
-	ISR             []string         `json:"isr,omitempty"`
-	ELR             []string         `json:"elr,omitempty"` // eligible leader replicas: not in sync, but with every acknowledged record
-	MinInsync       int              `json:"min_insync,omitempty"`
-	WantedCopies    int              `json:"wanted_copies,omitempty"`    // the configured number of replicas, but at most that of the site's gateways
-	UnderReplicated bool             `json:"under_replicated,omitempty"` // fewer in sync than replicas
-	Followers       []Follower       `json:"followers,omitempty"`        // nil unless Role is leader
-	Starved         *replica.Starved `json:"starved,omitempty"`          // records that a follower needs next and no replica has; nil unless Role is leader
-	Truncated       int64            `json:"records_truncated,omitempty"`
-	FetchError      string           `json:"unfed,omitempty"`               // why the follower here gets no records from its leader
-	MaybeAcked      int64            `json:"records_maybe_acked,omitempty"` // above the high watermark here, but perhaps below that of an earlier or other leader
-	Diverged        int64            `json:"records_diverged,omitempty"`    // undrained records of the replica here, if its leader lacks some of them
-	Stopped         string           `json:"stopped,omitempty"`             // why the replica here has stopped until a restart
-	Unclean         int32            `json:"elections_unclean,omitempty"`   // number in all time; each may have lost records
+	Role            string     `json:"role,omitempty"`   // of this gateway: leader, follower or ""
+	Leader          string     `json:"leader,omitempty"` // name; "": no leader
+	Awaits          string     `json:"awaits,omitempty"` // without a leader: the gateways or the card that could lead
+	LeaderEpoch     int32      `json:"leader_epoch,omitempty"`
+	Drainer         string     `json:"drainer,omitempty"` // gateway that drains the partition: the leader, or another in-sync replica
+	DrainEpoch      int32      `json:"drain_epoch,omitempty"`
+	Replicas        []string   `json:"replicas,omitempty"` // the preferred leader first
+	ISR             []string   `json:"isr,omitempty"`
+	ELR             []string   `json:"elr,omitempty"` // eligible leader replicas: not in sync, but with every acknowledged record
+	MinInsync       int        `json:"min_insync,omitempty"`
+	WantedCopies    int        `json:"wanted_copies,omitempty"`    // the configured number of replicas, but at most that of the site's gateways
+	UnderReplicated bool       `json:"under_replicated,omitempty"` // fewer in sync than replicas
+	Followers       []Follower `json:"followers,omitempty"`        // nil unless Role is leader
+	Starved         *Starved   `json:"starved,omitempty"`          // records that a follower needs next and no replica has; nil unless Role is leader
+	Truncated       int64      `json:"records_truncated,omitempty"`
+	FetchError      string     `json:"unfed,omitempty"`               // why the follower here gets no records from its leader
+	MaybeAcked      int64      `json:"records_maybe_acked,omitempty"` // above the high watermark here, but perhaps below that of an earlier or other leader
+	Diverged        int64      `json:"records_diverged,omitempty"`    // undrained records of the replica here, if its leader lacks some of them
+	Stopped         string     `json:"stopped,omitempty"`             // why the replica here has stopped until a restart
+	Unclean         int32      `json:"elections_unclean,omitempty"`   // number in all time; each may have lost records
 }
 
 // Values of Replication.Role.
@@ -205,15 +167,6 @@ func (p Parked) String() string {
 		s += ": " + p.Reason
 	}
 	return s
-}
-
-// text returns a number of records of a stream, with the reason why they wait.
-func (p Parked) text(stream string, records int64) string {
-	text := human.Plural(records, "record") + " of " + stream
-	if p.Reason != "" {
-		text += ": " + p.Reason
-	}
-	return text
 }
 
 // Add adds o to p, and keeps the first reason.
@@ -259,8 +212,8 @@ func (s *Site) Alive() []string {
 	return s.Names(func(m *Member) bool { return m.State == MemberAlive })
 }
 
-// othersAlive returns the names of the other gateways that are alive and match.
-func (s *Site) othersAlive(matches func(*Member) bool) []string {
+// OthersAlive returns the names of the other gateways that are alive and match.
+func (s *Site) OthersAlive(matches func(*Member) bool) []string {
 	return s.Names(func(m *Member) bool { return m.State == MemberAlive && !m.Self && matches(m) })
 }
 
@@ -283,3 +236,137 @@ func (s *Site) Self() *Member {
 	}
 	return nil
 }
+
+// Quorum is the state of the site's Raft quorum. It mirrors quorum.Status.
+type Quorum struct {
+	Leader    string   `json:"leader"` // the raft leader; "" if this gateway knows none
+	Term      uint64   `json:"term"`
+	Voters    []string `json:"voters"`
+	Self      string   `json:"self"`              // leader, voter, nonvoter
+	HasQuorum bool     `json:"has_quorum"`        // a raft leader is in touch with a majority of the voters
+	Removed   bool     `json:"removed,omitempty"` // this gateway was removed from the site; set by the agent
+
+	Site     string `json:"-"`
+	Behind   string `json:"-"` // why this gateway can't apply further changes; "": it can
+	Failure  string `json:"-"` // error of the last write to raft.db; "": none
+	Conflict string `json:"-"` // the sites that gossip shows, if there are several
+	Forming  string `json:"-"` // why this gateway can't form a site with others; "": it does not try to, or waits for them
+}
+
+// VirtualIP is the site's virtual IP as one gateway knows it. It mirrors vip.Status.
+type VirtualIP struct {
+	Address       string  `json:"address"`                  // the holder's, or else this gateway's; without a prefix length
+	Holder        string  `json:"holder"`                   // "": this gateway knows none
+	VacantSeconds float64 `json:"vacant_seconds,omitempty"` // since this gateway has last known a holder, or since its start
+	Failure       string  `json:"failure,omitempty"`        // why this gateway has not got the vacant address
+	Conflict      string  `json:"conflict,omitempty"`       // hardware address of a second machine that answers for the address
+	Unusable      string  `json:"unusable,omitempty"`       // why this gateway could not hold it, with the cure; set by the agent
+}
+
+// ReplicaStats are counters since the process started. They mirror replica.Stats.
+type ReplicaStats struct {
+	ISRChanges int64 `json:"isr_changes"`        // requested by this gateway
+	Elections  int64 `json:"elections"`          // won by this gateway
+	Broken     int64 `json:"partitions_stopped"` // because an invariant did not hold
+	Mended     int64 `json:"mended_records"`     // lost by flash here, and fetched from another replica
+	Scrubbed   int64 `json:"scrubbed_bytes"`     // of records read to check that flash still has them
+}
+
+// Starved is a range of records that no replica has. A follower waits in front of it. It mirrors replica.Starved.
+type Starved struct {
+	First int64 `json:"first"`
+	Last  int64 `json:"last"`
+}
+
+// ParkingStats are counters since the process started, summed over all partitions. They mirror forward.Counts.
+type ParkingStats struct {
+	Parked     int64 `json:"batches_parked"`
+	Confirmed  int64 `json:"records_confirmed"`   // because they were parked
+	HandedOver int64 `json:"batches_handed_over"` // sent from the parked log to the leader
+	Resent     int64 `json:"batches_resent"`
+	Renewed    int64 `json:"producers_renewed"` // new producer ids after a leader forgot the old one
+	Refused    int64 `json:"batches_refused"`   // answered with an error
+	Lost       int64 `json:"records_lost"`      // parked records that flash has lost
+}
+
+// Meta is what a gateway says about itself by gossip: the part of gossip.Meta that is of use to operators.
+type Meta struct {
+	Address       string `json:"address"` // host:port of its site port
+	Zone          string `json:"zone"`
+	Version       string `json:"version"`
+	Formed        string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
+	Uplink        string `json:"uplink"`            // state of its connection to the centre
+	FlashFree     int64  `json:"flash_free_bytes"`
+	FlashLatched  bool   `json:"flash_latched"`                 // its flash has failed, so it confirms no records
+	FlushSeconds  int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
+	DrainStopped  bool   `json:"drain_stopped"`                 // records that it drains do not reach the centre
+	HasQuarantine bool   `json:"set_aside"`                     // its quarantine has records that the centre refused
+	Keys          string `json:"keys"`                          // the site keys that it accepts, as the beginnings of their fingerprints
+	Unreached     Names  `json:"unreached,omitempty"`           // gateways that are alive, but to whose site port it can't connect
+	LosesLarge    Names  `json:"loses_large_packets,omitempty"` // gateways on whose link large packets vanish
+}
+
+// Names is a list of gateway names, separated by commas.
+type Names string
+
+// List returns the names.
+func (n Names) List() []string {
+	return strings.FieldsFunc(string(n), func(r rune) bool { return r == ',' })
+}
+
+// AwaitsElection is the end of Partition.Awaits if the last in-sync log was orphaned. Only an operator can end that wait.
+const AwaitsElection = "`cistern partitions elect --unclean` (its last in-sync log was orphaned)"
+
+// HasUplink reports whether the uplink of any gateway works. That gateway also drains for
+// the others, if it has a replica.
+func (s *Site) HasUplink() bool {
+	return slices.ContainsFunc(s.Members, func(m Member) bool { return m.State == MemberAlive && m.Uplink == "up" })
+}
+
+// VotersInTouch returns the number of voters that are alive and can vote. A voter that has lost its
+// data about the site can't. It is recognised by its site ID. A gateway without a site ID counts all.
+func (s *Site) VotersInTouch() (n int) {
+	self := s.Self()
+	hasSiteIDs := self != nil && self.Formed != ""
+	for _, name := range s.Quorum.Voters {
+		if m := s.Member(name); m != nil && m.State == MemberAlive && (m.Formed == s.ID || !hasSiteIDs) {
+			n++
+		}
+	}
+	return n
+}
+
+// IsMajorityInTouch reports whether gossip reaches more than half of the voters.
+func (s *Site) IsMajorityInTouch() bool { return 2*s.VotersInTouch() > len(s.Quorum.Voters) }
+
+// inTouch names the gateways that are alive, and those of them that can't vote any more.
+func (s *Site) inTouch() string {
+	withoutVote := s.Names(func(m *Member) bool { return m.State == MemberAlive && m.Formed != s.ID })
+	if len(withoutVote) == 0 {
+		return human.Names(s.Alive())
+	}
+	return fmt.Sprintf("%s (without a vote, since their data about the site is lost: %s)", human.Names(s.Alive()), human.Names(withoutVote))
+}
+
+// knowsVoters returns false shortly after the start of this gateway, while raft or gossip has not found all voters yet.
+func (s *Site) knowsVoters() bool {
+	return len(s.Quorum.Voters) > 0 && !slices.ContainsFunc(s.Quorum.Voters, func(name string) bool {
+		m := s.Member(name)
+		return m != nil && m.State == MemberUnknown && !m.IsDead()
+	})
+}
+
+// NoMajority returns the gateways in touch and all voters if the site has no majority. It returns "" if the site has one, or
+// if that is not known yet.
+func (s *Site) NoMajority() string {
+	if !s.HasNoQuorum() || s.IsMajorityInTouch() || !s.knowsVoters() {
+		return ""
+	}
+	return fmt.Sprintf("in touch: %s; voters: %s", s.inTouch(), human.Names(s.Quorum.Voters))
+}
+
+// HasNoQuorum reports whether this gateway is a member of a formed site, and knows of no working Raft leader.
+func (s *Site) HasNoQuorum() bool { return s.Formed && !s.Quorum.HasQuorum && !s.Quorum.Removed }
+
+// IsPresent reports whether the member is alive, or only suspected of having failed.
+func (m *Member) IsPresent() bool { return m.State == MemberAlive || m.State == MemberSuspect }

@@ -1,16 +1,10 @@
 package api
 
 import (
-	"cmp"
-	"errors"
-	"fmt"
 	"net/url"
 	"strconv"
 	"time"
 	"unicode/utf8"
-
-	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/record"
 )
 
 // TailQuery selects committed records.
@@ -42,19 +36,6 @@ type TailHeader struct {
 	Value string `json:"value"`
 }
 
-// RefusedReason returns the client and the reason if the record is a refused message, else "".
-func (r *TailRecord) RefusedReason() string {
-	value := map[string]string{}
-	for _, h := range r.Headers {
-		value[h.Key] = h.Value
-	}
-	reason := value[record.HeaderRefused]
-	if client := value[record.HeaderClient]; reason != "" && client != "" {
-		return client + ": " + reason
-	}
-	return reason
-}
-
 // SetValue sets Value or ValueBase64 to b.
 func (r *TailRecord) SetValue(b []byte) {
 	r.Value, r.ValueBase64 = nil, nil
@@ -67,9 +48,6 @@ func (r *TailRecord) SetValue(b []byte) {
 	}
 }
 
-// errQuery is returned for a TailQuery that can't be parsed.
-var errQuery = errors.New("bad query")
-
 func (q TailQuery) encode() string {
 	v := url.Values{"filter": {q.Filter}, "from": {"end"}, "n": {strconv.FormatInt(q.Count, 10)}, "follow": {strconv.FormatBool(q.Follow)}}
 	if q.Stream != "" {
@@ -79,30 +57,4 @@ func (q TailQuery) encode() string {
 		v.Set("from", "beginning")
 	}
 	return v.Encode()
-}
-
-func parseTailQuery(v url.Values) (TailQuery, error) {
-	q := TailQuery{Filter: cmp.Or(v.Get("filter"), "#"), Stream: v.Get("stream"), Follow: true}
-	if !packet.ValidFilter(q.Filter) {
-		return q, fmt.Errorf("%w: %q is not a topic filter: + stands for one level, # for all the rest, each alone between slashes", errQuery, q.Filter)
-	}
-	switch v.Get("from") {
-	case "beginning":
-		q.Beginning = true
-	case "", "end":
-	default:
-		return q, fmt.Errorf("%w: from is %q; allowed are beginning, end", errQuery, v.Get("from"))
-	}
-	var err error
-	if n := v.Get("n"); n != "" {
-		if q.Count, err = strconv.ParseInt(n, 10, 64); err != nil || q.Count < 0 {
-			return q, fmt.Errorf("%w: n is %q; allowed are whole numbers from 0", errQuery, n)
-		}
-	}
-	if f := v.Get("follow"); f != "" {
-		if q.Follow, err = strconv.ParseBool(f); err != nil {
-			return q, fmt.Errorf("%w: follow is %q; allowed are true, false", errQuery, f)
-		}
-	}
-	return q, nil
 }

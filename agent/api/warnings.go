@@ -298,7 +298,10 @@ var (
 	// OutOfReachCodes: confirmed messages may be only on gateways that are away.
 	OutOfReachCodes = []Code{SiteNoQuorum, PartitionLeaderless, ReplicaStarved}
 	// IntakeCodes: some devices can't deliver or receive their messages.
-	IntakeCodes = append([]Code{SourceDown, MessagesMissed, AddressVacant, AddressConflict}, deviceCodes...)
+	IntakeCodes = append([]Code{SourceDown, MessagesMissed, AddressVacant, AddressConflict}, DeviceCodes...)
 	// UplinkCodes: records are held up on their way to the centre.
 	UplinkCodes = []Code{DrainStopped, Quarantined, RecordsStranded, UplinkDown, FallingBehind, BudgetSpent, ScheduleClosed, DrainPaused}
 )
+
+// DeviceCodes are the kinds of problem.Problem that name devices.
+var DeviceCodes = []Code{DevicesRefused, AccessEnded, DevicesLimited, ShareUsedUp, ClientIDShared, MessagesRefused, SubscriptionsRefused, BridgeLoop, KafkaRequestRefused}

@@ -52,7 +52,7 @@ func newBackup() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(b.Write(f), f.Sync(), f.Close()); err != nil {
+		if err := errors.Join(backup.Write(f, b), f.Sync(), f.Close()); err != nil {
 			return errors.Join(err, os.Remove(path))
 		}
 		return writeLine(c.OutOrStdout(), "%s has the configuration of %s, %s and %s. It has secrets: keep it safe.", path, printable(b.Manifest.Site),

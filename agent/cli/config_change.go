@@ -122,7 +122,7 @@ func newConfigChange(ctx context.Context, f *rolloutFlags, client *api.Client, k
 	if change.site, err = api.GetSettings.Send(ctx, client); err != nil {
 		return nil, err
 	}
-	if change.layers, err = client.Layers(ctx); err != nil {
+	if change.layers, err = layersOf(ctx, client); err != nil {
 		return nil, err
 	}
 	change.layers.Site = change.committed().Text
@@ -170,7 +170,7 @@ func (ch *configChange) describe(ctx context.Context, p colors) string {
 		return text
 	}
 	gateways := api.GatewaysFunc(func(name string) (*api.Client, error) { return ch.client.Of(name), nil })
-	for _, r := range api.Ask(gateways, ch.site.Alive, func(c *api.Client) (config.Layers, error) { return c.Layers(ctx) }) {
+	for _, r := range api.Ask(gateways, ch.site.Alive, func(c *api.Client) (config.Layers, error) { return layersOf(ctx, c) }) {
 		if r.Err != nil {
 			text += fmt.Sprintf("The changes on %s are not known: %s\n", printable(r.Gateway), printable(r.Err.Error()))
 		} else if other := ch.diff(r.Answer); !slices.Equal(changedLines(other), changedLines(own)) {

@@ -18,6 +18,7 @@ import (
 )
 
 const configShowHelp = `Show prints the effective configuration of a gateway, with the origin of each
+
 value: a line of its local config, the site config, or the default. It asks the
 gateway if that runs, and otherwise reads its files.
 
@@ -78,7 +79,7 @@ func readShownConfig(ctx context.Context, gateway *gatewayFlags, of string) (*sh
 	if err != nil {
 		return nil, err
 	}
-	layers, err := client.Of(of).Layers(ctx)
+	layers, err := layersOf(ctx, client.Of(of))
 	if errors.Is(err, api.ErrNotRunning) && of == "" && gateway.config+gateway.data != "" {
 		c, err := gateway.loadEffective()
 		return &shownConfig{layers: c.Layers()}, err
@@ -153,4 +154,10 @@ func describeOutcome(o siteconfig.Outcome) string {
 		text += ": " + printable(human.OneLine(o.Reason))
 	}
 	return text
+}
+
+// layersOf returns the inputs of a gateway's effective configuration.
+func layersOf(ctx context.Context, c *api.Client) (config.Layers, error) {
+	layers, err := c.Layers(ctx)
+	return config.Layers(layers), err
 }

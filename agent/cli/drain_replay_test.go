@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/bridge/drain/replay"
 	"cistern/gossip/base/await"
@@ -55,7 +56,7 @@ func TestReplayResult(t *testing.T) {
 		"rejected":    {replay.Progress{Records: 5, Sent: 4, Problems: []string{"too large"}}, nil, false, "failed: too large"},
 		"ended early": {replay.Progress{Records: 5, Sent: 4}, errors.New("stopping"), false, "replayed 4 of 5 records"},
 	} {
-		server := &api.Server{Socket: filepath.Join(t.TempDir(), "s")}
+		server := &admin.Server{Socket: filepath.Join(t.TempDir(), "s")}
 		server.Replay = func(_ context.Context, _ api.ReplayRequest, report func(api.ReplayProgress)) error {
 			report(api.ReplayProgress{ID: "id", Progress: c.progress})
 			return c.err
@@ -110,7 +111,7 @@ func TestReplayAfterHangup(t *testing.T) {
 	if runtime.GOOS == "windows" || signal.Ignored(syscall.SIGHUP) {
 		t.Skip("needs SIGHUP")
 	}
-	server := &api.Server{Socket: filepath.Join(t.TempDir(), "s")}
+	server := &admin.Server{Socket: filepath.Join(t.TempDir(), "s")}
 	server.Replay = func(ctx context.Context, _ api.ReplayRequest, _ func(api.ReplayProgress)) error {
 		self, _ := os.FindProcess(os.Getpid())
 		if err := self.Signal(syscall.SIGHUP); err != nil {

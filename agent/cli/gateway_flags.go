@@ -80,7 +80,7 @@ func gatewayUser(file, data string, c *config.Config) *privdrop.User {
 }
 
 // read reads the local config that the flags name. The flag --data overrides the file's data directory. The caller must not use
-// that directory, except through a status.Client: see load.
+// that directory, except through a api.Client: see load.
 func (f *gatewayFlags) read() (config.Config, error) {
 	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
 		f.config = config.MainFile

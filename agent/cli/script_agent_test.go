@@ -13,7 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
+	"cistern/agent/health"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/export"
 	"cistern/bridge/mqtt"
@@ -41,7 +43,7 @@ func (s *script) startFake(file string) error {
 	if err := os.MkdirAll(filepath.Join(s.dir, "cistern-data"), 0o700); err != nil {
 		return err
 	}
-	server := &api.Server{Socket: filepath.Join(s.dir, "cistern-data", "cistern.sock"), Gatherer: s.fake, Transfer: emptyTransfer{}}
+	server := &admin.Server{Socket: filepath.Join(s.dir, "cistern-data", "cistern.sock"), Gatherer: s.fake, Transfer: emptyTransfer{}}
 	if s.fake.doc.Site != nil {
 		api.Evacuate.Handle(server, s.fake.Evacuate)
 		api.RemoveMember.Handle(server, s.fake.RemoveMember)
@@ -65,14 +67,14 @@ func (s *script) startFake(file string) error {
 }
 
 // emptyTransfer has no records to export.
-type emptyTransfer struct{ api.RecordTransfer }
+type emptyTransfer struct{ admin.RecordTransfer }
 
 func (emptyTransfer) Export(context.Context, export.Query, func(*export.Piece) error) error {
 	return nil
 }
 
 // serve runs the server of a fake gateway until the test ends.
-func serve(t *testing.T, server *api.Server) {
+func serve(t *testing.T, server *admin.Server) {
 	await.NoError(t, server.Listen())
 	background(t, server.Run)
 }
@@ -101,7 +103,7 @@ func (f *fakeAgent) order(format string, args ...any) {
 	f.orders = append(f.orders, fmt.Sprintf(format, args...))
 }
 
-// Status implements status.Gatherer.
+// Status implements admin.Gatherer.
 func (f *fakeAgent) Status() *api.Document {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -114,17 +116,17 @@ func (f *fakeAgent) Status() *api.Document {
 	return &d
 }
 
-// Devices implements status.Gatherer.
+// Devices implements admin.Gatherer.
 func (f *fakeAgent) Devices(filter string) *api.DeviceList {
 	all := []mqtt.Device{
 		{Client: "press-7", User: "hall-1", Address: "10.0.0.17", Connected: true, Seen: time.Now().Add(-12 * time.Second), Messages: 48211, QoS: []int{0, 1}, Rate: 2.5},
 		{Client: "valve-3", Seen: time.Now().Add(-26 * time.Hour)},
 		{Client: "meter", Address: "10.0.0.18", Connected: true, Seen: time.Now()},
 	}
-	return api.ListDevices(slices.Values(all), f.doc.MQTT.Problems, filter)
+	return health.ListDevices(slices.Values(all), f.doc.MQTT.Problems, filter)
 }
 
-// Tail implements status.Gatherer.
+// Tail implements admin.Gatherer.
 func (f *fakeAgent) Tail(context.Context, api.TailQuery, func(*api.TailRecord) error) error {
 	return errors.New("there are no records")
 }

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/rollout/upgrade"
 	"cistern/agent/rollout/upgrade/upgradetest"
@@ -16,7 +17,7 @@ import (
 )
 
 // handleUpdates lets a fake gateway run from a package.
-func handleUpdates(server *api.Server, u upgrade.System) {
+func handleUpdates(server *admin.Server, u upgrade.System) {
 	server.ReceiveUpdate = u.Receive
 	api.GetFlow.Handle(server, func(context.Context) (*api.Flow, error) { return new(api.Flow), nil })
 	api.InstallUpdate.Handle(server, func(ctx context.Context, o api.InstallOrder) error { return u.Install(ctx, o.Version) })

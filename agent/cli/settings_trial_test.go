@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
@@ -57,7 +58,7 @@ func TestLostConfirmation(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			site := &fakeSettings{site: siteconfig.Site{Alive: []string{"a"}}, isLost: isLost}
 			l := newPipeListener()
-			server := &api.Server{Remote: l, AdmitOperator: admitAll}
+			server := &admin.Server{Remote: l, AdmitOperator: admitAll}
 			api.GetSettings.Handle(server, site.Settings)
 			api.ProposeSettings.Handle(server, site.Propose)
 			api.CheckRollout.Handle(server, func(context.Context) (api.RolloutHealth, error) { return api.RolloutHealth{}, nil })

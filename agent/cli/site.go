@@ -12,7 +12,6 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/fleet"
 	"cistern/gossip/base/human"
-	"cistern/gossip/vip"
 )
 
 const siteHelp = `Site lists the gateways of the site as the running gateway sees them: their
@@ -143,7 +142,7 @@ func memberNotes(m *api.Member, all bool) []string {
 }
 
 // addressLine returns the site's address for devices, and its holder.
-func addressLine(a *vip.Status) string {
+func addressLine(a *api.VirtualIP) string {
 	return printable(a.Address + ", held by " + cmp.Or(a.Holder, "no gateway"))
 }
 

@@ -10,7 +10,7 @@ import (
 
 func TestSourceLineExplainsRejectedMessage(t *testing.T) {
 	const why = `message on topic "a/big": too large`
-	s := api.Source{Status: source.Status{Connected: true, Rejected: 1, LastRejected: why}}
+	s := api.Source{SourceStatus: source.Status{Connected: true, Rejected: 1, LastRejected: why}}
 	if line := sourceLine(&s, "g"); !strings.Contains(line, why) {
 		t.Errorf("got %q, want it to contain %q", line, why)
 	}

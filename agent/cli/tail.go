@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/admin/tail"
 	"cistern/agent/api"
 	"cistern/bridge/mqtt/packet"
 )
@@ -105,7 +106,7 @@ func showRecord(w io.Writer, p colors, r *api.TailRecord) error {
 	case r.ValueBase64 != nil:
 		value = "base64:" + base64.StdEncoding.EncodeToString(r.ValueBase64)
 	}
-	if reason := r.RefusedReason(); reason != "" {
+	if reason := tail.RefusedReason(r); reason != "" {
 		value = p.yellow("refused: "+printable(reason)) + "  " + value
 	}
 	topic := cmp.Or(r.Topic, "-") // records of Kafka clients may have none

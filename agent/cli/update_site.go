@@ -129,7 +129,7 @@ func inOrder(members []api.Member) []api.Member {
 func (r *siteUpgrade) inspect(ctx context.Context, t *target, state string) error {
 	s, err := api.GetUpdateState.Send(ctx, t.client)
 	switch {
-	case errors.Is(err, upgrade.ErrNoPackage):
+	case errors.Is(err, api.ErrNoPackage):
 		t.skipReason = "does not run from the package"
 	case err != nil && ctx.Err() != nil:
 		return ctx.Err()

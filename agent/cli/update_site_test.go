@@ -17,14 +17,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/rollout/upgrade"
 	"cistern/agent/rollout/upgrade/upgradetest"
 	"cistern/bridge/auth/operator"
-	"cistern/gossip"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
-	"cistern/gossip/quorum"
 )
 
 // Each test has its members as NAME/ZONE. The command is connected to the one with a *.
@@ -42,7 +41,7 @@ func TestRolloutOrder(t *testing.T) {
 		for _, word := range strings.Fields(test.members) {
 			word, self := strings.CutSuffix(word, "*")
 			name, zone, _ := strings.Cut(word, "/")
-			members = append(members, api.Member{Name: name, Self: self, Meta: gossip.Meta{Zone: zone}})
+			members = append(members, api.Member{Name: name, Self: self, Meta: api.Meta{Zone: zone}})
 		}
 		var got []string
 		for _, m := range inOrder(members) {
@@ -75,7 +74,7 @@ func TestFindBlocker(t *testing.T) {
 	} {
 		both := []string{"a", "b"}
 		d := &api.Document{
-			Site: &api.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}, Members: []api.Member{
+			Site: &api.Site{Formed: true, Quorum: api.Quorum{HasQuorum: true}, Members: []api.Member{
 				{Name: "a", ID: 1, State: api.MemberAlive}, {Name: "b", ID: 2, State: api.MemberAlive}}},
 			Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{
 				{Partition: 4, Replication: api.Replication{Leader: "a", Replicas: both, ISR: both}}}}},
@@ -207,7 +206,7 @@ func (g fakeGateway) Evacuate(ctx context.Context, o api.MemberOrder) error {
 	return g.fakeSite.Evacuate(ctx, o.Name, o.On)
 }
 
-// Status implements status.Gatherer.
+// Status implements admin.Gatherer.
 func (s *fakeSite) Status() *api.Document {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -221,10 +220,10 @@ func (s *fakeSite) Status() *api.Document {
 	return &d
 }
 
-// Devices implements status.Gatherer.
+// Devices implements admin.Gatherer.
 func (s *fakeSite) Devices(string) *api.DeviceList { return new(api.DeviceList) }
 
-// Tail implements status.Gatherer.
+// Tail implements admin.Gatherer.
 func (s *fakeSite) Tail(context.Context, api.TailQuery, func(*api.TailRecord) error) error {
 	return nil
 }
@@ -264,7 +263,7 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *siteUpgr
 	await.NoError(t, os.WriteFile(path+upgrade.SignatureSuffix, nil, 0o600))
 	file, err := new(updateFlags).read(path)
 	await.NoError(t, err)
-	site := &fakeSite{doc: &api.Document{Site: &api.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}}, Streams: []api.Stream{{Name: "mqtt"}}}}
+	site := &fakeSite{doc: &api.Document{Site: &api.Site{Formed: true, Quorum: api.Quorum{HasQuorum: true}}, Streams: []api.Stream{{Name: "mqtt"}}}}
 	r := &siteUpgrade{file: file, progress: &progress{out: out, meter: io.Discard}}
 	name := func(n int) string { return string(rune('a' + n%gateways)) }
 	for n := range gateways {
@@ -274,7 +273,7 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *siteUpgr
 			api.Partition{Partition: int32(n), Replication: api.Replication{Leader: name(n), Replicas: both, ISR: both}})
 		installed := &fakePackage{state: api.UpdateState{Package: upgrade.Package{Version: "1.0", Architecture: "arm64"}}}
 		l := newPipeListener()
-		server := &api.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpdate: installed.Receive}
+		server := &admin.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpdate: installed.Receive}
 		api.Evacuate.Handle(server, fakeGateway{site, name(n)}.Evacuate)
 		api.GetUpdateState.Handle(server, installed.State)
 		api.InstallUpdate.Handle(server, installed.Install)

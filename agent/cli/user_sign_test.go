@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
@@ -55,7 +56,7 @@ func TestSignForFalseGateway(t *testing.T) {
 		return users.Entry{Name: name, Hash: hash, Row: string(k.Seal(row)), Revision: revision}
 	}
 	gateway := &falseGateway{}
-	server := &api.Server{Socket: socket, Gatherer: &fakeAgent{doc: &api.Document{}}}
+	server := &admin.Server{Socket: socket, Gatherer: &fakeAgent{doc: &api.Document{}}}
 	api.GetUsers.Handle(server, gateway.Users)
 	api.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*users.List, error) { return gateway.Users(ctx) })
 	api.PutUsers.Handle(server, gateway.PutUsers)

@@ -13,15 +13,14 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/fleet"
+	"cistern/agent/health/digest"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/source"
 	"cistern/firmware/board"
-	"cistern/gossip"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
-	"cistern/gossip/quorum"
 	"cistern/segstore"
 )
 
@@ -34,22 +33,22 @@ func busySite() *api.Document {
 	ago := time.Now().Add(-days * time.Second)
 	d := &api.Document{
 		Gateway: api.Gateway{Name: names[0], Site: "plant-7", Version: "1.12.3+45.g0123456 (0123456789ab)", Data: "/var/lib/cistern", UptimeSeconds: days},
-		Storage: api.Storage{Stats: segstore.Stats{UsedBytes: 23 << 30, MaxBytes: 25 << 30, BytesWritten: 1 << 40, Commits: offset}, FreeBytes: 3 << 30, DailyWriteBudget: 8 << 30,
+		Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 23 << 30, MaxBytes: 25 << 30, BytesWritten: 1 << 40, Commits: offset}, FreeBytes: 3 << 30, DailyWriteBudget: 8 << 30,
 			WriteBudgetWhy: "so that the card mmcblk0 (30G) lasts 8 years", WaitsForBudget: true},
 		Uplink: drain.Uplink{State: drain.UplinkUp, Since: ago, Brokers: []string{"kafka-1.example.com:9092", "kafka-2.example.com:9092"}, Throughput: speed,
 			Kind: "kafka", Mode: "sequence", ModeWhy: "the brokers support idempotent producers",
 			Pacing: &pace.Status{Why: "outside the hours of the schedule", Until: time.Now().Add(time.Hour), Schedule: []string{"02:00-05:00"}, BytesPerSecond: 64 << 10, Ramping: true, DailyBytes: 10 << 20}},
 		MQTT: api.MQTT{Listeners: []api.Listener{{Address: "0.0.0.0:1883"}, {Address: "[::1]:1884"}}, Clients: 2000, Received: offset, Confirmed: offset, Refused: 77},
-		Sources: []api.Source{{Reader: names[1], Status: source.Status{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
+		Sources: []api.Source{{Reader: names[1], SourceStatus: source.Status{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
 			Error: "dial tcp 10.0.0.17:1883: connect: no route to host"}}},
-		Site: &api.Site{Name: "plant-7", Formed: true, Quorum: quorum.Status{Term: 7, Voters: names[:3]}},
+		Site: &api.Site{Name: "plant-7", Formed: true, Quorum: api.Quorum{Term: 7, Voters: names[:3]}},
 	}
 	for _, w := range api.Warnings {
 		d.Health = append(d.Health, api.ActiveWarning{Warning: w, Since: ago, Detail: "mqtt/12, mqtt/13, mqtt/14, mqtt/15, mqtt/16 and 7 more: 12345678 records"})
 	}
 	for i, name := range names {
 		d.Site.Members = append(d.Site.Members, api.Member{Name: name, Self: i == 0, ID: metadata.NodeID(i), State: api.MemberSuspect, Since: ago, Fenced: i == 1, Evacuated: i > 0, Voter: true, Leads: 1234, Replicas: 1234,
-			Meta: gossip.Meta{Address: "10.0.0.11:7611", Zone: "hall-1", Version: d.Gateway.Version, Uplink: drain.UplinkConnecting, FlashFree: 23 << 30}})
+			Meta: api.Meta{Address: "10.0.0.11:7611", Zone: "hall-1", Version: d.Gateway.Version, Uplink: drain.UplinkConnecting, FlashFree: 23 << 30}})
 	}
 	mqtt := api.Stream{Name: "mqtt", Backlog: api.Backlog{Records: offset, Bytes: 1 << 30, OldestSeconds: days}, InQuarantine: 3600, Dropped: 3600, Lost: 3600}
 	for i := range 12 {
@@ -69,7 +68,7 @@ func busySite() *api.Document {
 
 // busyFleet returns a site of gateways with all warnings and large numbers, and one that has never reported.
 func busyFleet(d *api.Document) *fleet.View {
-	report := api.NewReport(d, time.Minute)
+	report := digest.NewReport(d, time.Minute)
 	report.Backlog, report.Warnings = d.Streams[0].Backlog, d.Health
 	used, celsius := 100.0, 105.0
 	report.CardLifeUsed, report.Celsius = &used, &celsius

@@ -3,6 +3,7 @@ package fleet
 import (
 	"io"
 
+	"cistern/agent/health/digest"
 	"cistern/gossip/base/metric"
 )
 
@@ -14,7 +15,7 @@ func (v *View) WriteMetrics(w io.Writer) {
 		g := &v.Gateways[i]
 		count[g.Condition]++
 		e.Add("cistern_report_age_seconds", "Time since the last report of the gateway.", g.SeenSeconds, "site", g.Site, "gateway", g.Name)
-		g.Buffer.AddMetrics(&e, "site", g.Site, "gateway", g.Name)
+		digest.AddForecastMetrics(&e, g.Buffer.Forecast, "site", g.Site, "gateway", g.Name)
 	}
 	for _, c := range conditions {
 		e.Add("cistern_gateways", "Gateways by their condition.", count[c], "condition", c)

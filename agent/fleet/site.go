@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/agent/health/digest"
 )
 
 // Members returns the gateways of a site with their states from gossip, which knows more than their reports. A member that is alive
@@ -64,7 +65,7 @@ func OwnSummary(d *api.Document) api.Summary {
 
 // gatewayOf returns the gateway of a document. Unlike a report that was sent, it has all warnings with their whole details.
 func gatewayOf(d *api.Document) Gateway {
-	r := api.NewReport(d, time.Minute)
+	r := digest.NewReport(d, time.Minute)
 	r.Warnings, r.MoreWarnings = d.Warnings(), 0
 	return Gateway{Site: r.Site, Name: r.Gateway, State: Alive, Report: r}
 }

@@ -126,7 +126,7 @@ func outOfReachText(d api.Durability) string {
 	return ""
 }
 
-// uncountedRiskCodes are the risks whose records status.Durability does not count.
+// uncountedRiskCodes are the risks whose records api.Durability does not count.
 var uncountedRiskCodes = slices.DeleteFunc(slices.Clone(api.RiskCodes), func(c api.Code) bool { return c == api.RecordsGivenUp })
 
 // durability returns the counts of all gateways that are alive. The others' reports are out of date, except for their losses.

@@ -9,6 +9,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/health/warn"
 	"cistern/bridge/drain"
 	"cistern/segstore"
 )
@@ -16,7 +17,7 @@ import (
 // TestDiskWarnings takes one gateway through a series of states. It receives a byte per second.
 func TestDiskWarnings(t *testing.T) {
 	c := config.Default()
-	r := New(Config{File: &c, Health: new(api.Health), Metrics: metrics.NewSet()})
+	r := New(Config{File: &c, Health: new(warn.Health), Metrics: metrics.NewSet()})
 	now, usage := time.Unix(0, 0), segstore.Usage{}
 	r.health.Now = func() time.Time { return now }
 	dropped := func(ago time.Duration) func(*api.Document) {

@@ -16,7 +16,7 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Status implements status.Gatherer.
+// Status implements admin.Gatherer.
 func (r *Reporter) Status() *api.Document {
 	now := time.Now()
 	d := &api.Document{
@@ -64,7 +64,10 @@ func (r *Reporter) Status() *api.Document {
 }
 
 func (r *Reporter) storageStatus() api.Storage {
-	s := api.Storage{Stats: r.store.Stats(), Lost: r.store.Losses()}
+	s := api.Storage{StoreStats: api.StoreStats(r.store.Stats())}
+	for _, l := range r.store.Losses() {
+		s.Lost = append(s.Lost, api.Loss(l))
+	}
 	usage := r.usage()
 	r.forecaster.observe(time.Now(), usage)
 	s.CapacityBytes, s.BacklogBytes, s.AddedBytes = usage.CapacityBytes, usage.BacklogBytes, usage.AddedBytes
@@ -101,16 +104,16 @@ func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
 	return out
 }
 
-// Devices implements status.Gatherer.
+// Devices implements admin.Gatherer.
 func (r *Reporter) Devices(filter string) *api.DeviceList {
 	servers := r.cfg.Servers()
 	if servers == nil {
-		return api.ListDevices(func(func(mqtt.Device) bool) {}, nil, filter)
+		return ListDevices(func(func(mqtt.Device) bool) {}, nil, filter)
 	}
-	return api.ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), filter)
+	return ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), filter)
 }
 
-// reportID returns status.Report.ID. Names are unique on a site, so a member with a new card keeps its row at the centre.
+// reportID returns api.Report.ID. Names are unique on a site, so a member with a new card keeps its row at the centre.
 func (c *Config) reportID() string {
 	if c.Site != nil && c.Site.ID() != "" {
 		return ShortID(c.Site.ID())
@@ -124,10 +127,10 @@ func ShortID(text string) string {
 	return fmt.Sprintf("%x", sum[:4])
 }
 
-// trafficMeter finds the status.Traffic of a gateway.
+// trafficMeter finds the api.Traffic of a gateway.
 type trafficMeter struct {
 	mu              sync.Mutex
-	stored, drained api.CadenceMeter
+	stored, drained CadenceMeter
 }
 
 func (m *trafficMeter) update(now time.Time, d *api.Document) api.Traffic {

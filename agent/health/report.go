@@ -1,5 +1,5 @@
-// Package health says how a gateway is. The [Reporter] gathers the state of all parts in one status.Document (gather.go), and
-// finds the warnings in it (warnings.go). It predicts when the disk is full (forecast.go).
+// Package health says how a gateway is. The [Reporter] gathers the state of all parts in one api.Document (gather.go), and
+// finds the warnings in it (warnings.go, and package warn). It predicts when the disk is full (forecast.go).
 // It inspects the board, and shows the worst warning on its LED (board.go). [Reports]
 // sends a summary to the centre, and keeps the history of the site for the web page.
 //
@@ -18,6 +18,7 @@ import (
 	"cistern/agent/admin/basicauth"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/health/warn"
 	"cistern/agent/host/clock"
 	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/auth/certs"
@@ -38,14 +39,14 @@ import (
 // Config of a Reporter.
 type Config struct {
 	Incidents  *incident.Recorder
-	OpenError  func() string // see status.Document
-	AuditError func() string // see status.Document
+	OpenError  func() string // see api.Document
+	AuditError func() string // see api.Document
 
 	File       *config.Config // the gateway's configuration
 	Version    string
 	InstanceID string    // of this data folder on this computer
 	Started    time.Time // of the process
-	Health     *api.Health
+	Health     *warn.Health
 	Metrics    *metrics.Set
 	Logger     *slog.Logger
 
@@ -104,8 +105,8 @@ type Reporter struct {
 	cfg        Config
 	config     *config.Config
 	store      *segstore.Store
-	health     *api.Health
-	warnings   api.Warner
+	health     *warn.Health
+	warnings   warn.Warner
 	lastBoard  atomic.Pointer[api.Board] // nil before the first report of the board
 	received   rateMeter                 // of messages from devices and external brokers
 	traffic    trafficMeter

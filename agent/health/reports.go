@@ -15,6 +15,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/fleet"
+	"cistern/agent/health/digest"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/metric"
 	"cistern/gossip/base/retry"
@@ -294,7 +295,7 @@ func (r *Reports) key(gateway string) string {
 func (r *Reports) collect(ctx context.Context, d *api.Document, next time.Duration) []report {
 	r.collecting.Lock()
 	defer r.collecting.Unlock()
-	own := api.NewReport(d, next)
+	own := digest.NewReport(d, next)
 	value, err := json.Marshal(own)
 	if err != nil {
 		panic("encoding a report: " + err.Error()) // plain fields of structs we own

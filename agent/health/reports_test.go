@@ -14,6 +14,7 @@ import (
 	"cistern/agent/admin/tail"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/health/digest"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/incident"
@@ -132,7 +133,7 @@ func TestReportHistory(t *testing.T) {
 	a := newReporter(t)
 	now := time.Now()
 	for i := range 40 {
-		r := api.NewReport(&api.Document{Gateway: api.Gateway{Name: "g", Site: "default"}}, time.Minute)
+		r := digest.NewReport(&api.Document{Gateway: api.Gateway{Name: "g", Site: "default"}}, time.Minute)
 		r.Backlog.Records = int64(i)
 		value, err := json.Marshal(r)
 		if err != nil {

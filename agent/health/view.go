@@ -46,7 +46,7 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 	return v, nil
 }
 
-// lastOfAbsent returns status.Document.LastReports. site may be nil.
+// lastOfAbsent returns api.Document.LastReports. site may be nil.
 func (r *Reports) lastOfAbsent(site *api.Site) (all []*api.Report) {
 	absent := site.Names(func(m *api.Member) bool { return m.IsDead() || m.State == api.MemberLeft })
 	for _, g := range r.fleet.Gateways(time.Now(), "") {

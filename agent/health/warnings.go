@@ -7,10 +7,11 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/health/warn"
 	"cistern/agent/host/clock"
 )
 
-// warn updates all warnings, and adds the active ones to the status. Package status says how to add one.
+// warn updates all warnings, and adds the active ones to the status. Package warn says how to add one.
 func (r *Reporter) warn(d *api.Document) {
 	h := r.health
 	r.warnOfGateway(d)
@@ -21,13 +22,13 @@ func (r *Reporter) warn(d *api.Document) {
 	}
 	problem := r.cfg.Retained.Problem()
 	h.Update(api.RetainedNotKept, problem != "", "%s", problem)
-	api.WarnOfBoard(h, d)
+	warn.OfBoard(h, d)
 	if r.cfg.LastUpdate != nil {
-		api.WarnOfUpdate(h, r.cfg.LastUpdate())
+		warn.OfUpdate(h, r.cfg.LastUpdate())
 	}
-	api.WarnOfSettings(h, d.Settings)
-	api.WarnOfDownlink(h, d)
-	api.WarnOfDevices(h, &d.MQTT)
+	warn.OfSettings(h, d.Settings)
+	warn.OfDownlink(h, d)
+	warn.OfDevices(h, &d.MQTT)
 	d.Health = h.Active()
 }
 

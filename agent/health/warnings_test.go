@@ -8,11 +8,11 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/health/warn"
 	"cistern/agent/host/clock"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/source"
 	"cistern/gossip/base/quota"
-	"cistern/segstore"
 )
 
 func TestWarningsOfGateway(t *testing.T) {
@@ -21,22 +21,22 @@ func TestWarningsOfGateway(t *testing.T) {
 		want api.Code // "" for none
 	}{
 		"no problem":      {api.Document{}, ""},
-		"full, drained":   {api.Document{Storage: api.Storage{Stats: segstore.Stats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
-		"latched":         {api.Document{Storage: api.Storage{Stats: segstore.Stats{Latched: true}}}, api.StoreLatched},
+		"full, drained":   {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
+		"latched":         {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{Latched: true}}}, api.StoreLatched},
 		"uplink down":     {api.Document{Uplink: drain.Uplink{State: drain.UplinkDown}}, api.UplinkDown},
 		"uplink connects": {api.Document{Uplink: drain.Uplink{State: drain.UplinkConnecting, Since: time.Now()}}, ""},
 		"centre too old":  {api.Document{Uplink: drain.Uplink{State: drain.UplinkUp, TooOld: "the brokers lack Fetch"}}, api.CentreTooOld},
 		"fallbacks":       {api.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Fallbacks: []drain.Fallback{{Name: drain.NoLeases}}}}, api.UpstreamLimited},
 		"centre drops":    {api.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Drops: "3 records"}}, api.CentreDrops},
 		"clock not set":   {api.Document{Gateway: api.Gateway{Clock: clock.Unset}}, api.ClockUnset},
-		"broker down":     {api.Document{Sources: []api.Source{{Status: source.Status{Error: "refused"}}}}, api.SourceDown},
-		"topic refused":   {api.Document{Sources: []api.Source{{Status: source.Status{Connected: true, Subscriptions: []source.Subscription{{Error: "refused"}}}}}}, api.SourceDown},
+		"broker down":     {api.Document{Sources: []api.Source{{SourceStatus: source.Status{Error: "refused"}}}}, api.SourceDown},
+		"topic refused":   {api.Document{Sources: []api.Source{{SourceStatus: source.Status{Connected: true, Subscriptions: []source.Subscription{{Error: "refused"}}}}}}, api.SourceDown},
 		"broker connects": {api.Document{Sources: []api.Source{{}}}, ""},
-		"flash full":      {api.Document{Sources: []api.Source{{Status: source.Status{Connected: true, Error: "flash is full"}}}}, ""},
+		"flash full":      {api.Document{Sources: []api.Source{{SourceStatus: source.Status{Connected: true, Error: "flash is full"}}}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := config.Default()
-			a := New(Config{File: &c, Health: new(api.Health), Metrics: metrics.NewSet(), Flash: quota.NewFlash(0, nil)})
+			a := New(Config{File: &c, Health: new(warn.Health), Metrics: metrics.NewSet(), Flash: quota.NewFlash(0, nil)})
 			a.warnOfGateway(&test.doc)
 			active := a.health.Active()
 			switch {

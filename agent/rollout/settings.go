@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
 	"cistern/agent/config"
@@ -457,7 +458,7 @@ func (s *Settings) Describe() *api.SettingsState {
 }
 
 // HandleOrders lets a server carry out the orders for settings.
-func (s *Settings) HandleOrders(server *api.Server) {
+func (s *Settings) HandleOrders(server *admin.Server) {
 	server.Layers = s.folder.Layers
 	api.GetSettings.Handle(server, s.get)
 	api.ValidateSettings.Handle(server, s.validate)

@@ -13,13 +13,14 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/health/warn"
 	"cistern/gossip/metadata"
 )
 
 // Gateway is a gateway, as far as a trial concerns it.
 type Gateway struct {
 	Config      *config.Config
-	Health      *api.Health
+	Health      *warn.Health
 	Site        Site                                    // nil for a gateway on its own
 	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
 	IsListening func() bool                             // for devices

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/atomicfile"
@@ -35,7 +36,7 @@ func NewUpdates(g Gateway) *Updates {
 }
 
 // HandleOrders lets a server carry out the orders for updates.
-func (u *Updates) HandleOrders(server *api.Server) {
+func (u *Updates) HandleOrders(server *admin.Server) {
 	server.ReceiveUpdate = u.Receive
 	api.GetUpdateState.Handle(server, u.State)
 	api.GetFlow.Handle(server, func(ctx context.Context) (*api.Flow, error) { return new(u.gateway.Observe(ctx)), nil })

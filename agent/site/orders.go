@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/controller"
@@ -13,7 +14,7 @@ import (
 )
 
 // HandleOrders lets a server carry out the orders to the site, and serve the site port.
-func (s *Site) HandleOrders(server *api.Server) {
+func (s *Site) HandleOrders(server *admin.Server) {
 	operators := &operator.Authenticator{Keys: s.config.Site.OperatorKeys(), File: filepath.Join(s.config.Gateway.Data, "operator")}
 	server.Remote, server.AdmitOperator = s.Port.Listener(api.Protocol), operators.Admit
 	server.Identify = operators.Identify

@@ -20,15 +20,15 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	image := s.Image()
 	d.Site = s.status(image)
 	d.Site.HealthScore, d.Site.NameConflict, d.Site.OtherKey = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.OtherKey()
-	d.Site.ConfigDiffs, d.Site.Stats, d.Site.ReplicaError = []string{}, s.Replicas.Stats(), s.ReplicaError()
+	d.Site.ConfigDiffs, d.Site.ReplicaStats, d.Site.ReplicaError = []string{}, api.ReplicaStats(s.Replicas.Stats()), s.ReplicaError()
 	if !s.cfg.IsChanging() {
 		d.Site.ConfigDiffs = s.configDiffs()
 	}
-	d.Site.Parking, d.Site.Mending = f.Counts, s.mending(image)
+	d.Site.Parking, d.Site.Mending = api.ParkingStats(f.Counts), s.mending(image)
 	if err := s.Gossip.Search().Err; err != nil {
 		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinCure(s.Gossip.Addr()))
 	}
-	d.Site.Address = s.floatingStatus()
+	d.Site.Address = (*api.VirtualIP)(s.floatingStatus())
 	d.Site.NoOperators = len(s.config.Site.Operators) == 0
 	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.cfg.UnsignedUsers()
 	if d.Site.Quorum.Removed {
@@ -45,7 +45,7 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 func (s *Site) status(image *metadata.Image) *api.Site {
 	q := s.raft.Status()
 	q.Removed = s.removal.isRemoved()
-	return &api.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: q, Members: s.members(image, q),
+	return &api.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: api.Quorum(q), Members: s.members(image, q),
 		Conflict: q.Conflict, Behind: q.Behind, Failure: q.Failure, WaitsFor: s.joinState(q).reason(),
 		ReplaceSeconds: s.config.Site.ReplaceAfter.Seconds()}
 }
@@ -88,7 +88,7 @@ func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {
 	leaders, replicas := countReplicas(image)
 	for _, m := range image.Members {
 		byName[m.Name] = &api.Member{Name: m.Name, State: api.MemberUnknown, Since: s.cfg.Started, ID: m.ID, Incarnation: m.Incarnation, Fenced: m.Fenced, Evacuated: m.Evacuated,
-			Leads: leaders[m.ID], Replicas: replicas[m.ID], Meta: gossip.Meta{Address: m.Address, Zone: m.Zone, Version: m.Version}}
+			Leads: leaders[m.ID], Replicas: replicas[m.ID], Meta: api.Meta{Address: m.Address, Zone: m.Zone, Version: m.Version}}
 	}
 	for _, g := range s.Gossip.Members() {
 		m := byName[g.Name]
@@ -99,7 +99,7 @@ func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {
 			m = &api.Member{Name: g.Name}
 			byName[g.Name] = m
 		}
-		m.State, m.Since, m.Meta = g.State.String(), g.Since, g.Meta
+		m.State, m.Since, m.Meta = g.State.String(), g.Since, metaStatus(&g.Meta)
 		m.RoundTripSeconds, m.UDPBlocked = g.RoundTrip.Seconds(), g.UDPBlocked
 	}
 	all := make([]api.Member, 0, len(byName))
@@ -124,4 +124,23 @@ func countReplicas(image *metadata.Image) (leaders, replicas map[metadata.NodeID
 		}
 	}
 	return leaders, replicas
+}
+
+// metaStatus returns the part of m that the status shows.
+func metaStatus(m *gossip.Meta) api.Meta {
+	return api.Meta{
+		Address:       m.Address,
+		Zone:          m.Zone,
+		Version:       m.Version,
+		Formed:        m.Formed,
+		Uplink:        m.Uplink,
+		FlashFree:     m.FlashFree,
+		FlashLatched:  m.FlashLatched,
+		FlushSeconds:  m.FlushSeconds,
+		DrainStopped:  m.DrainStopped,
+		HasQuarantine: m.HasQuarantine,
+		Keys:          m.Keys,
+		Unreached:     api.Names(m.Unreached),
+		LosesLarge:    api.Names(m.LosesLarge),
+	}
 }

@@ -9,13 +9,14 @@ import (
 	"sync"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
 // HandleOrders lets a server carry out the orders to the drain.
-func (o *Outbox) HandleOrders(server *api.Server) {
+func (o *Outbox) HandleOrders(server *admin.Server) {
 	api.MoveExported.Handle(server, o.Move)
 	api.PauseDrain.Handle(server, o.PauseDrain)
 	api.SkipDrain.Handle(server, o.SkipDrain)

@@ -14,6 +14,7 @@ import (
 
 	"cistern/agent/admin/tail"
 	"cistern/agent/api"
+	"cistern/agent/health/warn"
 	"cistern/bridge/drain"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -63,7 +64,7 @@ func quarantined(t *testing.T, from *quarantine) (lines []string) {
 	t.Helper()
 	q := api.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Beginning: true}
 	err := tailOf(from).Tail(t.Context(), q, func(r *api.TailRecord) error {
-		lines = append(lines, r.Key+": "+r.RefusedReason())
+		lines = append(lines, r.Key+": "+tail.RefusedReason(r))
 		return nil
 	})
 	if err != nil {
@@ -188,8 +189,8 @@ func TestQuarantineCantBeOpened(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := openWith(t, c)
-	var h api.Health
-	new(api.Warner).Warn(&h, a.status())
+	var h warn.Health
+	new(warn.Warner).Warn(&h, a.status())
 	health := h.Active()
 	if !slices.ContainsFunc(health, func(w api.ActiveWarning) bool {
 		return w.Code == api.Quarantined && strings.Contains(w.Detail, "can't be opened")

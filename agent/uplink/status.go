@@ -16,7 +16,9 @@ import (
 // Describe adds the uplink, the streams with their backlog, and the quarantine to a status.
 func (o *Outbox) Describe(d *api.Document) {
 	d.Uplink, d.Streams = o.uplinkStatus(time.Now())
-	d.Storage.Lost = append(d.Storage.Lost, o.quarantine.losses()...)
+	for _, l := range o.quarantine.losses() {
+		d.Storage.Lost = append(d.Storage.Lost, api.Loss(l))
+	}
 	d.Unproven = drain.LoadUnproven(o.store.State())
 	d.Retimed = drain.LoadRetimed(o.store.State())
 	o.describeQuarantine(d)

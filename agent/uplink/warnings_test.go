@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/agent/api"
+	"cistern/agent/health/warn"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/sinktest"
@@ -156,8 +157,8 @@ func (c *faultyCentre) checkWarning(t *testing.T, log *sinktest.Log, bytes int, 
 		t.Fatal(err)
 	}
 	g := sinktest.Start(t, sink, sinktest.Setup{}, log)
-	var j api.Warner
-	var h api.Health
+	var j warn.Warner
+	var h warn.Health
 	nextWarning := func() (details string) {
 		time.Sleep(5 * time.Second)
 		j.Warn(&h, documentOf(g.Drainer.Status(), int64(bytes)))

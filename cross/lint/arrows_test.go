@@ -71,6 +71,43 @@ func TestPartsOfAgentAreApart(t *testing.T) {
 	}
 }
 
+// A client of the admin API links no server and no engine. Besides gossip/base, agent/api may only depend on these packages,
+// directly or not. Each has only plain data or a small helper.
+func TestAPIImportsOnlyLeaves(t *testing.T) {
+	allowed := []string{
+		"agent/config/configdata",
+		"agent/host/privdrop",
+		"bridge/auth/operator",
+		"bridge/auth/userlist",
+		"bridge/problem",
+		"bridge/status",
+		"bridge/transfer",
+		"firmware/hardware",
+		"gossip/metadata",
+		"gossip/transport",
+		"gossip/transport/sitekey",
+	}
+	imports := map[string][]string{}
+	for _, p := range modulePackages(t) {
+		imports[p.ImportPath] = p.Imports
+	}
+	reached := []string{module + "/agent/api"}
+	if len(imports[reached[0]]) == 0 {
+		t.Fatalf("there is no package %s", reached[0])
+	}
+	for i := 0; i < len(reached); i++ {
+		for _, imported := range imports[reached[i]] {
+			switch {
+			case layer(imported) == "" || isBase(imported) || slices.Contains(reached, imported):
+			case slices.Contains(allowed, strings.TrimPrefix(imported, module+"/")):
+				reached = append(reached, imported)
+			default:
+				t.Errorf("%s imports %s, which clients of the admin API must not link: see go doc ./agent/api", reached[i], imported)
+			}
+		}
+	}
+}
+
 func TestMayImport(t *testing.T) {
 	for _, c := range []struct {
 		from, to string

@@ -23,6 +23,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/users"
@@ -42,21 +43,11 @@ const (
 	maxBytes = 32 << 20 // of an archive after decompression
 )
 
-// Backup is the content of a backup.
-type Backup struct {
-	Manifest Manifest            `json:"manifest"`
-	Config   siteconfig.Snapshot `json:"config"`
-	Users    []byte              `json:"users"` // a password file, with the names of removed users
-	Local    []config.Text       `json:"local"`
-}
-
-// Manifest describes a backup.
-type Manifest struct {
-	Format  int       `json:"format"`
-	Site    string    `json:"site"`
-	Gateway string    `json:"gateway"`
-	Time    time.Time `json:"time"`
-}
+// These types are declared in package api, whose clients receive them.
+type (
+	Backup   = api.Backup
+	Manifest = api.BackupManifest
+)
 
 // New returns the backup of a running gateway. list needs its hashes. Users that lack a valid signature are left out.
 func New(g *config.Gateway, layers config.Layers, list *users.List) (*Backup, error) {
@@ -73,11 +64,11 @@ func New(g *config.Gateway, layers config.Layers, list *users.List) (*Backup, er
 			return nil, fmt.Errorf("user %q: %w", e.Name, err)
 		}
 	}
-	return &Backup{Manifest{format, g.Site, g.Name, time.Now().UTC()}, *snapshot, f.Text(), layers.Local}, nil
+	return &Backup{Manifest: Manifest{Format: format, Site: g.Site, Gateway: g.Name, Time: time.Now().UTC()}, Config: *snapshot, Users: f.Text(), Local: layers.Local}, nil
 }
 
-// Write writes the archive.
-func (b *Backup) Write(w io.Writer) error {
+// Write writes b as an archive.
+func Write(w io.Writer, b *Backup) error {
 	manifest, err := json.MarshalIndent(b.Manifest, "", "  ")
 	if err != nil {
 		return err

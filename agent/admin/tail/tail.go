@@ -372,3 +372,16 @@ func Record(p metadata.PartitionID, r *batch.Record) *api.TailRecord {
 	}
 	return out
 }
+
+// RefusedReason returns the client and the reason if the record is a refused message, else "".
+func RefusedReason(r *api.TailRecord) string {
+	value := map[string]string{}
+	for _, h := range r.Headers {
+		value[h.Key] = h.Value
+	}
+	reason := value[record.HeaderRefused]
+	if client := value[record.HeaderClient]; reason != "" && client != "" {
+		return client + ": " + reason
+	}
+	return reason
+}

@@ -18,14 +18,6 @@ import (
 	"github.com/ulikunitz/xz"
 )
 
-// Package identifies a Debian package of Cistern.
-type Package struct {
-	Version      string `json:"version"`      // in Debian's format
-	Architecture string `json:"architecture"` // armhf, arm64 or amd64
-	// Installation is only set by System.Installed. It differs on each gateway, and after each installation or rollback.
-	Installation string `json:"installation,omitempty"`
-}
-
 // Errors of ReadPackage.
 var (
 	ErrNotPackage = errors.New("not a Debian package")

@@ -23,9 +23,6 @@ import (
 // RootEnv is the environment variable with the System. The package's service sets it to "/".
 const RootEnv = "CISTERN_PACKAGE_ROOT"
 
-// ErrNoPackage is the error of a gateway that has no System.
-var ErrNoPackage = errors.New("this gateway does not run as the service of the Debian package: replace its program or container instead")
-
 // BytesMax limits a package. It waits in memory, in /run.
 const BytesMax = 64 << 20
 
@@ -42,22 +39,6 @@ const (
 
 // orderInterval is the interval at which Install checks whether the installer has begun.
 const orderInterval = 100 * time.Millisecond
-
-// Results of an Attempt.
-const (
-	Trying     = "trying"
-	Good       = "good"
-	RolledBack = "rolled back" // also if the package was never installed
-)
-
-// Attempt is the installer's record of an update.
-type Attempt struct {
-	ID      string    `json:"id"` // differs for each attempt
-	Version string    `json:"version"`
-	Result  string    `json:"result"`
-	Why     string    `json:"why,omitempty"` // the reason of a rollback
-	At      time.Time `json:"at"`            // of the result
-}
 
 // System is the root folder of a system on which the package is installed.
 type System string

@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/fleet"
+	"cistern/agent/health"
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/problem"
@@ -113,7 +114,7 @@ func (p *plant) History(_ context.Context, site string) (h fleet.History, _ erro
 	return h, nil
 }
 
-// Status implements status.Gatherer.
+// Status implements admin.Gatherer.
 func (p *plant) Status() *api.Document {
 	now := time.Now()
 	names := []string{"gateway-1", "gateway-2", "gateway-3"}
@@ -149,10 +150,10 @@ func (p *plant) Status() *api.Document {
 	return d
 }
 
-// Devices implements status.Gatherer.
+// Devices implements admin.Gatherer.
 func (p *plant) Devices(filter string) *api.DeviceList {
 	now := time.Now()
-	return api.ListDevices(func(yield func(mqtt.Device) bool) {
+	return health.ListDevices(func(yield func(mqtt.Device) bool) {
 		for n := range 121 {
 			name := fmt.Sprintf("press-%d", n+1)
 			d := mqtt.Device{Client: name, User: "press", Address: fmt.Sprintf("10.0.0.%d", n+11), Connected: n%17 != 3, Seen: now.Add(-time.Duration(n%9) * time.Second), Rate: float64(n%5) / 3}
@@ -166,7 +167,7 @@ func (p *plant) Devices(filter string) *api.DeviceList {
 	}, []problem.Problem{{Kind: problem.DevicesRefused, Client: "valve-3", User: "valve-3", Address: "10.0.0.217", Reason: "wrong password", Count: 12, Last: now.Add(-20 * time.Second)}}, filter)
 }
 
-// Tail implements status.Gatherer.
+// Tail implements admin.Gatherer.
 func (p *plant) Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRecord) error) error {
 	for n := 0; ; n++ {
 		topic := fmt.Sprintf("bremen/line%d/press%d/temp", n%3+1, n%7+1)

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/signal"
 
+	"cistern/agent/admin"
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 )
@@ -33,8 +34,8 @@ func main() {
 }
 
 // serve returns a server with the page of p. Its Run serves it.
-func serve(p *plant, address string) (*api.Server, error) {
-	s := &api.Server{HTTP: address, Gatherer: p, Page: webui.Handler(p)}
+func serve(p *plant, address string) (*admin.Server, error) {
+	s := &admin.Server{HTTP: address, Gatherer: p, Page: webui.Handler(p)}
 	api.PauseDrain.Handle(s, p.PauseDrain)
 	return s, s.Listen()
 }

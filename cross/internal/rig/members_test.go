@@ -5,13 +5,12 @@ import (
 
 	"cistern/agent/api"
 	"cistern/gossip/metadata"
-	"cistern/gossip/quorum"
 )
 
 // After a restart, a gateway's status first shows its previous incarnation.
 func TestPreviousIncarnationIsNotRegistered(t *testing.T) {
 	registered := func(id metadata.NodeID, incarnation uint64) *api.Document {
-		return &api.Document{Site: &api.Site{Quorum: quorum.Status{HasQuorum: true},
+		return &api.Document{Site: &api.Site{Quorum: api.Quorum{HasQuorum: true},
 			Members: []api.Member{{Self: true, ID: id, Incarnation: incarnation}}}}
 	}
 	g := &Gateway{}

@@ -48,7 +48,7 @@ func (v *View) add(d *api.Document) {
 		if d.Site.Quorum.Leader != "" {
 			v.Quorum = d.Site.Quorum.Leader
 		}
-		v.Parking.Add(d.Site.Parking)
+		v.Parking.Add(forward.Counts(d.Site.Parking))
 	}
 	n := 0
 	for _, st := range d.Streams {

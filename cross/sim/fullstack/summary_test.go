@@ -10,6 +10,8 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/fleet"
+	"cistern/agent/health/digest"
+	"cistern/agent/health/warn"
 	agentsite "cistern/agent/site"
 	"cistern/agent/uplink"
 	"cistern/bridge/drain"
@@ -30,11 +32,11 @@ func (s *site) checkSummary() {
 	}
 	own := observer.document()
 	var others []*api.Document
-	counted := own.Durability()
+	counted := digest.Durability(own)
 	for _, g := range s.gateways {
 		if p := observer.reach(g); p != nil && p != observer {
 			others = append(others, p.document())
-			counted.Merge(others[len(others)-1].Durability())
+			counted.Merge(digest.Durability(others[len(others)-1]))
 		}
 	}
 	summary := fleet.SiteView(own, others).Summary.Text
@@ -166,8 +168,8 @@ func (p *process) document() *api.Document {
 	}
 	partitions := agentsite.Partitions{Gateway: p.g.name, Store: p.store, Replicas: p.replicas, Expect: len(p.s.gateways), HasUplink: true}
 	partitions.Describe(d, image, parked)
-	var health api.Health
-	new(api.Warner).Warn(&health, d)
+	var health warn.Health
+	new(warn.Warner).Warn(&health, d)
 	d.Health = health.Active()
 	return d
 }

@@ -1,0 +1,143 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+
+	"cistern/agent/admin/audit"
+	"cistern/agent/api"
+	"cistern/agent/config/configdata"
+	"cistern/agent/host/privdrop"
+)
+
+// actionOf returns the name of a route in the audit log, such as site.evacuate.
+func actionOf(pattern string) string {
+	_, path, _ := strings.Cut(pattern, " /")
+	return strings.ReplaceAll(path, "/", ".")
+}
+
+// newRecord returns the record for a request, without its details and its result.
+func (s *Server) newRecord(clients audience, r *http.Request, action string) audit.Record {
+	record := audit.Record{Action: action, Who: audit.Anonymous, Via: audit.ViaHTTP, SudoUser: fmt.Sprintf("%.64s", r.Header.Get(api.SudoHeader))}
+	record.From, _, _ = net.SplitHostPort(r.RemoteAddr)
+	switch p := peerOf(r); clients {
+	case dataOwner:
+		record.Via, record.From = audit.ViaSocket, ""
+		if p.uid >= 0 {
+			record.Who = "unix user " + privdrop.Name(p.uid)
+		}
+	case keyHolder:
+		record.Via = audit.ViaSitePort
+		if s.Identify != nil {
+			record.Who = s.Identify(p.tls)
+		}
+	case loggedIn:
+		user, _, _ := r.BasicAuth()
+		record.Who = "web user " + user
+	}
+	return record
+}
+
+// auditRoute returns the handler of a route. The record of a change is durable before the change begins.
+func (s *Server) auditRoute(clients audience, o *api.Route) http.Handler {
+	action := actionOf(o.Pattern)
+	serve := s.routeHandler(o)
+	switch {
+	case o.Audit == api.AuditAsExport:
+		return s.auditExport(clients, action, serve)
+	case o.Audit == api.AuditNever || strings.HasPrefix(o.Pattern, "GET "):
+		return serve
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		record := s.newRecord(clients, r, action)
+		if o.Audit == api.AuditInParts {
+			record.Result = audit.Started
+			s.Audit.AddOnce(record)
+			serve(w, r)
+			return
+		}
+		ctx, finish := s.Audit.Begin(r.Context(), record)
+		result := &resultWriter{ResponseWriter: w}
+		defer func() { finish(cmp.Or(result.text, audit.Unknown)) }()
+		serve(result, r.WithContext(ctx))
+	})
+}
+
+// auditExport returns a handler that records each request before h returns any data. The parts of a bundle count as one.
+func (s *Server) auditExport(clients audience, action string, h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		record := s.newRecord(clients, r, action)
+		record.Result = audit.Started
+		if query := queryDetails(r); len(query) > 0 {
+			record.Details = query
+		}
+		if action == "bundle" {
+			s.Audit.AddOnce(record)
+		} else {
+			s.Audit.Add(record)
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+// queryDetails returns the parameters that select the records of a tail or an export.
+func queryDetails(r *http.Request) map[string]string {
+	details := map[string]string{}
+	for _, name := range []string{"stream", "filter", "from", "q"} {
+		if value := r.URL.Query().Get(name); value != "" {
+			details[name] = fmt.Sprintf("%.512s", value)
+		}
+	}
+	return details
+}
+
+// requestDetails returns what the audit log has about a request: all of it, unless it may have secrets.
+func requestDetails(request any) any {
+	type revision struct {
+		Revision int64 `json:"revision"`
+	}
+	switch r := request.(type) {
+	case struct{}:
+		return nil
+	case api.Proposal:
+		return revision{r.Revision}
+	case configdata.Document:
+		return revision{r.Revision}
+	case configdata.Cancellation:
+		return revision{r.Revision}
+	case api.InstallOrder:
+		r.Before = nil
+		return r
+	case api.UserChanges:
+		var names audit.Users
+		for _, c := range r {
+			if c.IsRemoval() {
+				names.Removed = append(names.Removed, fmt.Sprintf("%.256s", c.Name))
+			} else {
+				names.Set = append(names.Set, fmt.Sprintf("%.256s", c.Name))
+			}
+		}
+		return names
+	}
+	return request
+}
+
+// resultWriter notes the status of a response.
+type resultWriter struct {
+	http.ResponseWriter
+	text string // the audit.Record.Result; "" before the response
+}
+
+// WriteHeader implements http.ResponseWriter.
+func (w *resultWriter) WriteHeader(code int) {
+	if w.text = audit.Failed; code == http.StatusOK {
+		w.text = audit.OK
+	}
+	w.ResponseWriter.WriteHeader(code)
+}
+
+// Unwrap is for http.ResponseController.
+func (w *resultWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

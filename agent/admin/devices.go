@@ -1,0 +1,60 @@
+package admin
+
+import (
+	"context"
+	"maps"
+	"net/http"
+	"slices"
+
+	"cistern/agent/api"
+)
+
+// mergeDevices returns the list of a site, from those of its gateways. Each of them lists all devices that are away.
+func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
+	type key struct{ client, user string } // client ids are scoped by user
+	all, away, present := &api.DeviceList{Devices: []api.Device{}}, map[key]api.Device{}, map[key]bool{}
+	for _, r := range replies {
+		if r.Err != nil || r.Answer == nil {
+			all.Unasked = append(all.Unasked, r.Gateway)
+			continue
+		}
+		all.Total += r.Answer.Total - r.Answer.Away
+		all.Away = max(all.Away, r.Answer.Away)
+		for _, d := range r.Answer.Devices {
+			if k := (key{d.Client, d.User}); !d.IsAway() {
+				d.Gateway, present[k] = r.Gateway, true
+				all.Devices = append(all.Devices, d)
+			} else if !d.Seen.Before(away[k].Seen) {
+				away[k] = d
+			}
+		}
+	}
+	all.Total += all.Away
+	maps.DeleteFunc(away, func(k key, _ api.Device) bool { return present[k] })
+	all.Devices = slices.AppendSeq(all.Devices, maps.Values(away))
+	if len(all.Devices) < api.DevicesMax { // no list was cut
+		all.Total, all.Away = len(all.Devices), len(away)
+	}
+	all.Sort()
+	return all
+}
+
+// devices serves the devices of this gateway, or with site=true those of all gateways of the site.
+func (s *Server) devices(w http.ResponseWriter, r *http.Request) {
+	filter := r.FormValue("filter")
+	list := s.Gatherer.Devices(filter)
+	if r.FormValue("site") == "true" {
+		list = mergeDevices(s.askForDevices(r.Context(), filter, list))
+	}
+	writeJSON(w, http.StatusOK, list)
+}
+
+// askForDevices returns the lists of all gateways that have not stopped. own is that of this gateway.
+func (s *Server) askForDevices(ctx context.Context, filter string, own *api.DeviceList) []api.Reply[*api.DeviceList] {
+	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
+	defer cancel()
+	d := s.Gatherer.Status()
+	others := d.Site.Names(func(m *api.Member) bool { return !m.Self && m.State != api.MemberLeft })
+	replies := api.Ask(api.GatewaysFunc(s.Gateway), others, func(c *api.Client) (*api.DeviceList, error) { return c.OwnDevices(ctx, filter) })
+	return append(replies, api.Reply[*api.DeviceList]{Gateway: d.Gateway.Name, Answer: own})
+}

@@ -1,0 +1,42 @@
+package admin
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"cistern/agent/api"
+	"cistern/agent/health"
+	"cistern/bridge/problem"
+	"cistern/bridge/status"
+)
+
+// Each gateway lists the devices that are away. The list of the site has them once, and not if they are refused somewhere.
+func TestMergeDevices(t *testing.T) {
+	list := func(problems []problem.Problem, all ...status.Device) *api.DeviceList {
+		return health.ListDevices(slices.Values(all), problems, "")
+	}
+	away, refused := status.Device{Client: "away"}, status.Device{Client: "refused"}
+	l := mergeDevices([]api.Reply[*api.DeviceList]{
+		{Gateway: "a", Answer: list(nil, away, refused, status.Device{Client: "here", Connected: true})},
+		{Gateway: "b", Answer: list([]problem.Problem{{Kind: problem.DevicesRefused, Client: "refused", Reason: "wrong password", Count: 1}}, away, refused)},
+		{Gateway: "c", Err: api.ErrUnreachable},
+	})
+	got := fmt.Sprint(l.Total, l.Unasked)
+	for _, d := range l.Devices {
+		got += " " + d.Client + "@" + d.Gateway
+	}
+	if want := "3 [c] refused@b away@ here@a"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// A client that uses the id of another user doesn't hide that user's session.
+func TestMergeDevicesOfTwoUsers(t *testing.T) {
+	l := mergeDevices([]api.Reply[*api.DeviceList]{{Gateway: "a", Answer: &api.DeviceList{Total: 2, Away: 1, Devices: []api.Device{
+		{Device: status.Device{Client: "plc", User: "plant"}}, {Device: status.Device{Client: "plc", User: "display", Connected: true}},
+	}}}})
+	if l.Total != 2 || l.Away != 1 {
+		t.Errorf("got %+v, want both users", l)
+	}
+}

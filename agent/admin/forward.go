@@ -1,0 +1,70 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"cistern/agent/api"
+)
+
+const (
+	forwardsMax = 8 // requests at a time; more wait
+	// forwardTimeout is for the answer of another gateway.
+	forwardTimeout = 5 * time.Second
+)
+
+// forward returns a handler for a path that each gateway of a site serves. A request with the parameter gateway=NAME is
+// answered by that gateway. It gets the request through its site port, without the parameter, so it does not forward it.
+func (s *Server) forward(clients audience, h http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		q := r.URL.Query()
+		name := q.Get("gateway")
+		if name == "" || s.Gateway == nil {
+			h(w, r)
+			return
+		}
+		to, err := s.Gateway(name)
+		switch {
+		case to == nil && err == nil:
+			h(w, r)
+			return
+		case clients == anyNetwork:
+			writeError(w, http.StatusForbidden, "this address has only the status of its own gateway")
+			return
+		case err != nil:
+			writeError(w, http.StatusBadGateway, err.Error())
+			return
+		}
+		q.Del("gateway")
+		path := r.URL.Path
+		if len(q) > 0 {
+			path += "?" + q.Encode()
+		}
+		if err := s.copyAnswer(r.Context(), w, to, path); err != nil {
+			writeError(w, http.StatusBadGateway, fmt.Sprintf("%s does not answer: %v", name, err))
+		}
+	}
+}
+
+// copyAnswer copies the answer of another gateway to w. After an error, nothing was written.
+func (s *Server) copyAnswer(ctx context.Context, w http.ResponseWriter, from *api.Client, path string) error {
+	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
+	defer cancel()
+	select {
+	case s.forwards <- struct{}{}:
+		defer func() { <-s.forwards }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	body, err := from.Get(ctx, path)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	w.Header().Set("Content-Type", "application/json")
+	_, _ = io.Copy(w, io.LimitReader(body, api.MaxResponseBytes)) // fails only if one side has gone
+	return nil
+}

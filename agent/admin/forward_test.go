@@ -1,0 +1,54 @@
+package admin
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/agent/api"
+	"cistern/bridge/status"
+)
+
+// Requests that name another gateway get its answer. That gateway does not pass them on.
+func TestForward(t *testing.T) {
+	b := example()
+	b.doc.Gateway.Name, b.devices = "b", []status.Device{{Client: "press-7"}, {Client: "valve"}}
+	port := startRemote(t, func(s *Server) {
+		s.Gatherer = b
+		s.Gateway = func(name string) (*api.Client, error) { return nil, fmt.Errorf("b was asked for %q", name) }
+	})
+	s, _ := start(t, example())
+	s.Gateway = func(name string) (*api.Client, error) {
+		switch name {
+		case "a":
+			return nil, nil
+		case "b":
+			return port.client(t, port.key), nil
+		case "c":
+			return api.NewClient("/none"), nil
+		}
+		return nil, errors.New("no such gateway")
+	}
+	for path, want := range map[string]string{
+		"/status?gateway=a":               `"name": "g\"1"`,
+		"/status?gateway=b":               `"name": "b"`,
+		"/devices?gateway=a":              `"total": 0`,
+		"/devices?gateway=b&filter=press": `"total": 1`,
+		"/status?gateway=c":               `c does not answer: /none: no gateway is running there`,
+		"/status?gateway=d":               "no such gateway",
+	} {
+		if code, body := get(t, "http://"+s.Addr().String()+path); !strings.Contains(body, want) || (code == http.StatusOK) != !strings.Contains(body, `"error"`) {
+			t.Errorf("%s: got %d %s, want %s", path, code, body, want)
+		}
+	}
+	c := api.NewClient(s.Socket).Of("b")
+	if d, err := c.Status(t.Context()); err != nil || d.Gateway.Name != "b" {
+		t.Errorf("status of b through a: got %+v, %v", d, err)
+	}
+	if l, err := c.Devices(t.Context(), "valve"); err != nil || !slices.ContainsFunc(l.Devices, func(d api.Device) bool { return d.Client == "valve" }) {
+		t.Errorf("devices of b through a: got %+v, %v", l, err)
+	}
+}

@@ -1,0 +1,239 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	_ "net/http/pprof" // on http.DefaultServeMux, which nothing else uses
+	"net/url"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/agent/health/digest"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/netutil/admission"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/metadata"
+)
+
+// audience is the group of clients that can reach a listener.
+type audience int
+
+const (
+	anyNetwork  audience = iota // the TCP address, reachable from other machines: no records, no names of devices, no profiles
+	sameMachine                 // the TCP address on a loopback interface
+	loggedIn                    // the TCP address, for users who have logged in
+	dataOwner                   // the unix socket
+	keyHolder                   // the site port, for clients that have the site's key
+)
+
+// handler returns the handler for a listener, with the paths that its clients may use.
+func (s *Server) handler(clients audience) http.Handler {
+	mux := http.NewServeMux()
+	document := func() *api.Document {
+		if clients == anyNetwork {
+			return withoutDevices(*s.Gatherer.Status())
+		}
+		return s.Gatherer.Status()
+	}
+	status := s.forward(clients, func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, document()) })
+	report := func(w http.ResponseWriter, _ *http.Request) {
+		writeJSON(w, http.StatusOK, digest.NewReport(document(), s.ReportEvery))
+	}
+	mux.HandleFunc("GET /status", withWriteDeadline(status))
+	mux.HandleFunc("GET /report", withWriteDeadline(report))
+	mux.HandleFunc("GET /health", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) { writeHealth(w, document().Health) }))
+	mux.HandleFunc("GET /metrics", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+		_ = WriteMetrics(w, s.Gatherer.Status(), s.Sets...) // fails only if the client has gone
+	}))
+	switch clients {
+	case sameMachine:
+		mux.Handle("/", s.pageHandler(clients))
+		return s.requireKnownHost(mux)
+	case loggedIn:
+		mux.Handle("/", s.pageHandler(clients))
+	case dataOwner, keyHolder:
+		s.handleDetails(mux, clients)
+		s.handleBundle(mux, clients)
+		mux.HandleFunc("GET /config/layers", withWriteDeadline(s.forward(clients, s.layers)))
+		s.handleOrders(mux, clients)
+		if clients == keyHolder {
+			return s.requireOperator(mux)
+		}
+	default:
+		return s.requireKnownHost(http.MaxBytesHandler(mux, 0))
+	}
+	return mux
+}
+
+// handleDetails adds the paths with the data of devices.
+func (s *Server) handleDetails(mux *http.ServeMux, clients audience) {
+	mux.HandleFunc("GET /devices", withWriteDeadline(s.forward(clients, s.devices)))
+	mux.Handle("GET /tail", s.auditExport(clients, "tail", http.HandlerFunc(s.tail)))
+	mux.Handle("GET /debug/pprof/", s.auditExport(clients, "profile", http.DefaultServeMux))
+}
+
+// handleOrders adds the orders that the clients may give.
+func (s *Server) handleOrders(mux *http.ServeMux, clients audience) {
+	for _, o := range api.Routes() {
+		if clients == dataOwner || clients == keyHolder || o.FromWebUI {
+			mux.Handle(o.Pattern, s.auditRoute(clients, o))
+		}
+	}
+}
+
+// pageHandler returns the handler for browsers, with the web page and its paths. It refuses orders from the pages of other
+// web sites.
+func (s *Server) pageHandler(clients audience) http.Handler {
+	mux := http.NewServeMux()
+	s.handleDetails(mux, clients)
+	s.handleOrders(mux, clients)
+	if s.Page != nil {
+		mux.Handle("GET /", s.Page)
+	}
+	return http.NewCrossOriginProtection().Handler(mux)
+}
+
+// requireKnownHost refuses requests for foreign host names: see admission.Hosts.
+func (s *Server) requireKnownHost(h http.Handler) http.Handler {
+	return admission.Hosts{Address: s.HTTP, Names: s.Hosts}.Protect(h, "hosts in [status]", s.logger())
+}
+
+// withWriteDeadline gives h WriteTimeout for its response. Tails and profiles may take
+// longer, so http.Server.WriteTimeout can't be used.
+func withWriteDeadline(h http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(api.WriteTimeout))
+		h(w, r)
+	}
+}
+
+func writeHealth(w http.ResponseWriter, active []api.ActiveWarning) {
+	code, healthy := http.StatusOK, api.Healthy(active)
+	if !healthy {
+		code = http.StatusServiceUnavailable
+	}
+	writeJSON(w, code, map[string]any{"healthy": healthy, "warnings": active})
+}
+
+// tail writes committed records as they arrive, one JSON object a line.
+func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
+	q, err := parseTailQuery(r.URL.Query())
+	if err != nil {
+		writeError(w, http.StatusBadRequest, err.Error())
+		return
+	}
+	select {
+	case s.tails <- struct{}{}:
+		defer func() { <-s.tails }()
+	default:
+		writeError(w, http.StatusServiceUnavailable, "too many tails are running; stop one of them first")
+		return
+	}
+	if q.Stream == metadata.AuditStream {
+		s.Audit.Flush(r.Context())
+	}
+	w.Header().Set("Content-Type", "application/x-ndjson")
+	control, lines := http.NewResponseController(w), json.NewEncoder(w)
+	_ = control.Flush() // so that the client gets the header before the first record
+	err = s.Gatherer.Tail(r.Context(), q, func(rec *api.TailRecord) error {
+		if err := control.SetWriteDeadline(time.Now().Add(api.WriteTimeout)); err != nil {
+			return err
+		}
+		if err := lines.Encode(rec); err != nil {
+			return err
+		}
+		return control.Flush()
+	})
+	if err != nil && !errors.Is(err, context.Canceled) {
+		_ = lines.Encode(api.ErrorResponse{Error: err.Error()})
+	}
+}
+
+func writeJSON(w http.ResponseWriter, code int, v any) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(code)
+	e := json.NewEncoder(w)
+	e.SetIndent("", "  ")
+	_ = e.Encode(v) // fails only if the client has gone
+}
+
+// reportPanics logs a panic of next as an incident. Package http would only write it to its debug log.
+func (s *Server) reportPanics(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			p := recover()
+			if p == nil {
+				return
+			}
+			if p != http.ErrAbortHandler {
+				s.logger().Error("status: a handler has panicked", incident.Panic.Attr(), "panic", p, "stack", string(debug.Stack()))
+			}
+			panic(http.ErrAbortHandler) // ends the connection, so that a part of a response is not taken for the whole
+		}()
+		next.ServeHTTP(w, r)
+	})
+}
+
+// withoutDevices returns d without client ids, users and topics. A client id is enough to disturb its device.
+func withoutDevices(d api.Document) *api.Document {
+	d.MQTT.Problems, d.LastReports, d.Health = nil, nil, slices.Clone(d.Health)
+	for i, w := range d.Health {
+		if slices.Contains(api.DeviceCodes, w.Code) || slices.Contains([]api.Code{api.SessionsNotKept, api.RetainedNotKept, api.UsersIgnored, api.UsersUnsigned}, w.Code) {
+			d.Health[i].Detail, d.Health[i].Subject = "`cistern status` has the names", api.Subject{}
+		}
+		if w.Device != "" && strings.Contains(d.Summary.Text, w.Device) {
+			d.Summary.Text = "`cistern status` has the verdict."
+		}
+	}
+	return &d
+}
+
+// errQuery is returned for a TailQuery that can't be parsed.
+var errQuery = errors.New("bad query")
+
+func parseTailQuery(v url.Values) (api.TailQuery, error) {
+	q := api.TailQuery{Filter: cmp.Or(v.Get("filter"), "#"), Stream: v.Get("stream"), Follow: true}
+	if !packet.ValidFilter(q.Filter) {
+		return q, fmt.Errorf("%w: %q is not a topic filter: + stands for one level, # for all the rest, each alone between slashes", errQuery, q.Filter)
+	}
+	switch v.Get("from") {
+	case "beginning":
+		q.Beginning = true
+	case "", "end":
+	default:
+		return q, fmt.Errorf("%w: from is %q; allowed are beginning, end", errQuery, v.Get("from"))
+	}
+	var err error
+	if n := v.Get("n"); n != "" {
+		if q.Count, err = strconv.ParseInt(n, 10, 64); err != nil || q.Count < 0 {
+			return q, fmt.Errorf("%w: n is %q; allowed are whole numbers from 0", errQuery, n)
+		}
+	}
+	if f := v.Get("follow"); f != "" {
+		if q.Follow, err = strconv.ParseBool(f); err != nil {
+			return q, fmt.Errorf("%w: follow is %q; allowed are true, false", errQuery, f)
+		}
+	}
+	return q, nil
+}
+
+func (s *Server) layers(w http.ResponseWriter, _ *http.Request) {
+	if s.Layers == nil {
+		writeError(w, http.StatusConflict, api.ErrNoSiteConfig.Error())
+		return
+	}
+	writeJSON(w, http.StatusOK, api.Layers(s.Layers()))
+}
+
+func writeError(w http.ResponseWriter, code int, text string) {
+	writeJSON(w, code, api.ErrorResponse{Error: text})
+}

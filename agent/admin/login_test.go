@@ -1,0 +1,93 @@
+package admin
+
+import (
+	"crypto/tls"
+	"io"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"cistern/agent/admin/basicauth"
+	"cistern/agent/api"
+	"cistern/bridge/auth/certs/certstest"
+	"cistern/bridge/auth/users"
+	"cistern/gossip/base/await"
+)
+
+// serveWithLogin starts a server with HTTPS and the user anna, whose password is "secret".
+func serveWithLogin(t *testing.T) (s *Server, browser *http.Client, passwordFile string) {
+	authority := certstest.New(t, "authority")
+	f := basicauth.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
+	f.CertFile, f.KeyFile = authority.Issue("gateway-1")
+	hash, err := users.Hash("secret", true)
+	await.NoError(t, err)
+	await.NoError(t, users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
+	g := example()
+	g.tails = make(chan api.TailQuery, 1)
+	s = &Server{HTTP: "127.0.0.1:0", Gatherer: g, Page: http.NotFoundHandler()}
+	if s.Login, err = basicauth.Open(f); err != nil {
+		t.Fatal(err)
+	}
+	serve(t, s)
+	return s, &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: authority.Pool}}}, f.PasswordFile
+}
+
+// With a login, the TCP address has everything that a loopback address has, but only for users.
+func TestLogin(t *testing.T) {
+	s, browser, _ := serveWithLogin(t)
+	for _, test := range []struct {
+		method, path, password, site string
+		want                         int
+	}{
+		{"GET", "/status", "", "", 401},
+		{"GET", "/metrics", "", "", 401},
+		{"GET", "/health", "wrong", "", 401},
+		{"GET", "/status", "secret", "", 200},
+		{"GET", "/metrics", "secret", "", 200},
+		{"GET", "/tail?n=-1", "secret", "", 400},
+		{"POST", "/drain/pause", "", "", 401},
+		{"POST", "/drain/pause", "secret", "same-origin", 409}, // there is no uplink
+		{"POST", "/drain/pause", "secret", "cross-site", 403},
+		{"POST", "/reboot", "secret", "same-origin", 405},
+	} {
+		r, err := http.NewRequest(test.method, "https://"+s.Addr().String()+test.path, strings.NewReader("{}"))
+		await.NoError(t, err)
+		if test.password != "" {
+			r.SetBasicAuth("anna", test.password)
+		}
+		r.Header.Set("Sec-Fetch-Site", test.site)
+		resp, err := browser.Do(r)
+		await.NoError(t, err)
+		resp.Body.Close()
+		if resp.StatusCode != test.want {
+			t.Errorf("%s %s with password %q from %q: got %d, want %d", test.method, test.path, test.password, test.site, resp.StatusCode, test.want)
+		}
+	}
+}
+
+// An open /tail ends when its user is removed or gets another password.
+func TestTailEndsWithItsLogin(t *testing.T) {
+	for name, change := range map[string]func(*users.File) error{
+		"removed":      func(f *users.File) error { return f.Remove("anna") },
+		"new password": func(f *users.File) error { return f.Set("anna", "other") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s, browser, passwords := serveWithLogin(t)
+			r, err := http.NewRequestWithContext(await.Context(t), "GET", "https://"+s.Addr().String()+"/tail", nil)
+			await.NoError(t, err)
+			r.SetBasicAuth("anna", "secret")
+			response, err := browser.Do(r)
+			await.NoError(t, err)
+			defer response.Body.Close()
+			if response.StatusCode != http.StatusOK {
+				t.Fatalf("got status %d, want 200", response.StatusCode)
+			}
+			await.NoError(t, users.Edit(passwords, change))
+			if _, err := io.Copy(io.Discard, response.Body); err != nil {
+				t.Errorf("the tail has not ended: %v", err)
+			}
+		})
+	}
+}

@@ -1,0 +1,78 @@
+package admin
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"net/http"
+
+	"cistern/agent/admin/audit"
+	"cistern/gossip/base/sys"
+)
+
+// requireOperator rejects the admin requests of clients that are no operators.
+func (s *Server) requireOperator(mux *http.ServeMux) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, pattern := mux.Handler(r)
+		if needsOperator(pattern) {
+			if _, err := s.AdmitOperator(peerOf(r).tls); err != nil {
+				denied := s.newRecord(keyHolder, r, actionOf(pattern))
+				denied.Result = audit.Denied
+				s.Audit.AddOnce(denied)
+				writeError(w, http.StatusForbidden, err.Error())
+				return
+			}
+		}
+		mux.ServeHTTP(w, r)
+	})
+}
+
+// peer is the address of a client, with what its connection proves about it. netutil.LimitListener wraps connections, but not their
+// addresses.
+type peer struct {
+	net.Addr
+	tls tls.ConnectionState // at the site port
+	uid int                 // at the unix socket; -1 if it is not known
+}
+
+// peerListener accepts connections whose RemoteAddr is a peer.
+type peerListener struct{ net.Listener }
+
+// Accept implements net.Listener.
+func (l peerListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	p := peer{Addr: c.RemoteAddr(), uid: -1}
+	switch c := c.(type) {
+	case *tls.Conn:
+		p.tls = c.ConnectionState()
+	case *net.UnixConn:
+		p.uid = sys.PeerUID(c)
+	}
+	return peerConn{c, p}, nil
+}
+
+type peerConn struct {
+	net.Conn
+	peer peer
+}
+
+// RemoteAddr implements net.Conn.
+func (c peerConn) RemoteAddr() net.Addr { return c.peer }
+
+type peerKey struct{}
+
+// withPeer adds the peer of a connection from a peerListener to the context of its requests.
+func withPeer(ctx context.Context, c net.Conn) context.Context {
+	if p, ok := c.RemoteAddr().(peer); ok {
+		return context.WithValue(ctx, peerKey{}, p)
+	}
+	return ctx
+}
+
+func peerOf(r *http.Request) peer {
+	p, _ := r.Context().Value(peerKey{}).(peer)
+	return p
+}

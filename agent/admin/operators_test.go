@@ -1,0 +1,93 @@
+package admin
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/agent/api"
+	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/await"
+	"cistern/gossip/transport"
+)
+
+// The site's key alone, which is on every card, is only enough for orders between gateways.
+func TestOrdersNeedOperator(t *testing.T) {
+	r := startRemote(t, nil)
+	guest := clientOf(t, r.port.Addr().String(), r.key, nil)
+	betweenGateways := []string{"POST /drain/pause", "POST /drain/retry", "POST /drain/replayable", "POST /drain/replay", "POST /import", "POST /dismiss/here"}
+	for pattern := range api.Routes() {
+		method, path, _ := strings.Cut(pattern, " ")
+		for name, c := range map[string]*api.Client{"site's key": guest, "operator's key": r.client(t, r.key)} {
+			mayPass := name == "operator's key" || method == http.MethodGet || slices.Contains(betweenGateways, pattern)
+			body, err := c.Request(t.Context(), method, path, []byte("not an order"))
+			if err == nil {
+				body.Close()
+			}
+			if isRefused := err != nil && err.Error() == operator.ErrNoKey.Error(); isRefused == mayPass {
+				t.Errorf("%s with the %s: got %v, want refused = %t", pattern, name, err, !mayPass)
+			}
+		}
+	}
+	if _, err := guest.Status(t.Context()); err != nil {
+		t.Errorf("status with the site's key: %v", err)
+	}
+}
+
+// The thief of a card can pose as a gateway, and connect to another one at the same time. The operator's order ends at the
+// thief's gateway: what the thief sends to the other one is refused.
+func TestOperatorBehindThief(t *testing.T) {
+	r := startRemote(t, nil)
+	thief, err := transport.Listen("127.0.0.1:0", r.key, "gateway-1")
+	await.NoError(t, err)
+	defer thief.Close()
+	go thief.Run(t.Context())
+	l := thief.Listener(api.Protocol)
+	sent := make(chan error, 1)
+	go func() {
+		sent <- api.Evacuate.Send(t.Context(), clientOf(t, thief.Addr().String(), r.key, r.operator), api.MemberOrder{Name: "gateway-2", On: true})
+	}()
+	fromOperator, err := l.Accept()
+	await.NoError(t, err)
+	defer fromOperator.Close()
+	d, err := transport.NewDialer(r.key, "operator.cistern.internal") // the thief can choose any name
+	await.NoError(t, err)
+	toGateway, err := d.Dial(t.Context(), r.port.Addr().String(), api.Protocol)
+	await.NoError(t, err)
+	go relay(toGateway, fromOperator)
+	go relay(fromOperator, toGateway)
+	if err := <-sent; err == nil || !strings.Contains(err.Error(), "is not one of this gateway's") {
+		t.Errorf("the order through the thief's gateway: got %v, want a refusal", err)
+	}
+	if r.evacuated.Load() {
+		t.Error("the gateway has carried out the order")
+	}
+}
+
+func relay(to, from net.Conn) {
+	_, _ = io.Copy(to, from)
+	to.Close()
+}
+
+// Every request that may change something, or that returns records or secrets, is in the audit log.
+func TestRequestsAreAudited(t *testing.T) {
+	r := startRemote(t, func(s *Server) {
+		s.Bundle = map[string]func(io.Writer) error{"log.txt": func(io.Writer) error { return nil }}
+	})
+	patterns := map[string]string{"GET /export": "export", "GET /tail?n=-1": "tail", "GET /bundle/log.txt": "bundle", "GET /debug/pprof/": "profile"}
+	for pattern := range api.Routes() {
+		if strings.HasPrefix(pattern, "POST ") && pattern != "POST /config/validate" {
+			patterns[pattern] = actionOf(pattern)
+		}
+	}
+	for pattern, action := range patterns {
+		method, path, _ := strings.Cut(pattern, " ")
+		if body, err := api.NewClient(r.Socket).Request(t.Context(), method, path, []byte("no request")); err == nil {
+			body.Close()
+		}
+		await.True(t, func() bool { return strings.Contains(r.log.String(), " action="+action+" ") }, "a record for %s", pattern)
+	}
+}

@@ -1,0 +1,92 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"cistern/agent/admin/audit"
+	"cistern/agent/api"
+)
+
+// Register implements api.Registry. It must be called before Listen.
+func (s *Server) Register(route *api.Route, h api.Handler) {
+	if s.handlers == nil {
+		s.handlers = map[*api.Route]api.Handler{}
+	}
+	s.handlers[route] = h
+}
+
+// routeHandler returns the handler that serves an admin request.
+func (s *Server) routeHandler(route *api.Route) http.HandlerFunc {
+	switch route {
+	case api.ExportRoute:
+		return s.export
+	case api.ImportRoute:
+		return s.importChunk
+	case api.ReplayRoute:
+		return s.replay
+	case api.UpgradeRoute:
+		return s.serveUpdate
+	}
+	return func(w http.ResponseWriter, r *http.Request) { s.serveJSON(route, w, r) }
+}
+
+// serveJSON decodes a request, passes it to the registered handler, and writes the response.
+func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Request) {
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(api.RequestTimeout + api.WriteTimeout))
+	maxBytes := cmp.Or(route.MaxBytes, api.DefaultMaxRequestBytes)
+	request, err := route.Decode(func(into any) error { return readOrder(w, r, into, maxBytes) })
+	if err != nil && r.Method == http.MethodPost {
+		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad order: %v", err))
+		return
+	}
+	do, ok := s.handlers[route]
+	switch {
+	case !ok && route.Unavailable == nil:
+		http.NotFound(w, r)
+		return
+	case !ok:
+		writeError(w, http.StatusConflict, route.Unavailable.Error())
+		return
+	}
+	audit.SetDetails(r.Context(), requestDetails(request))
+	ctx, cancel := context.WithTimeout(r.Context(), api.RequestTimeout)
+	defer cancel()
+	answer, err := do(ctx, request)
+	if err != nil {
+		writeError(w, http.StatusUnprocessableEntity, err.Error())
+		return
+	}
+	writeJSON(w, http.StatusOK, answer)
+}
+
+// readOrder decodes the body of r into request, within ReadTimeout. An unknown field is an error: a newer command may
+// request something that this version can't do.
+func readOrder(w http.ResponseWriter, r *http.Request, request any, bytesMax int64) error {
+	control := http.NewResponseController(w)
+	_ = control.SetReadDeadline(time.Now().Add(api.ReadTimeout))
+	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, bytesMax))
+	body.DisallowUnknownFields()
+	err := body.Decode(request)
+	if err == nil || errors.Is(err, io.EOF) {
+		// Clear the deadline. net/http goes on reading to detect that the client has
+		// closed the connection, and would cancel the order if that read timed out.
+		_ = control.SetReadDeadline(time.Time{})
+	}
+	return err
+}
+
+// needsOperator reports whether clients of the site port need an operator's key for a pattern of the server.
+func needsOperator(pattern string) bool {
+	if r := api.RouteOf(pattern); r != nil && r.BetweenGateways {
+		return false
+	}
+	return pattern != "" && !strings.HasPrefix(pattern, "GET ")
+}

@@ -1,0 +1,132 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"reflect"
+	"strings"
+	"testing"
+
+	"cistern/agent/api"
+	"cistern/agent/config/configdata"
+	"cistern/gossip/base/await"
+)
+
+// roundTrip sends an order to a handler that returns answer, and returns the answer that the client gets.
+func roundTrip[Request, Answer any](t *testing.T, o api.Order[Request, Answer], request Request, answer Answer) Answer {
+	t.Helper()
+	s, _ := start(t, example(), func(s *Server) {
+		o.Handle(s, func(_ context.Context, got Request) (Answer, error) {
+			if !reflect.DeepEqual(got, request) {
+				t.Errorf("the handler got %+v, want %+v", got, request)
+			}
+			return answer, nil
+		})
+	})
+	got, err := o.Send(t.Context(), api.NewClient(s.Socket), request)
+	if err != nil {
+		t.Errorf("%T: %v", request, err)
+	}
+	return got
+}
+
+func TestOrders(t *testing.T) {
+	want := api.ElectAnswer{Leader: "b", GivenUp: "from 17 on", Reason: "b has the most complete log"}
+	if got := roundTrip(t, api.Elect, api.ElectOrder{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, Try: true}, want); got != want {
+		t.Errorf("elect: got %+v, want %+v", got, want)
+	}
+	roundTrip(t, api.GetLogins, api.UserQuery{User: "anna"}, nil) // GET with a body
+	large := configdata.Document{Text: strings.Repeat("#", 2*api.DefaultMaxRequestBytes)}
+	s, _ := start(t, example(), func(s *Server) {
+		api.ConfirmSettings.Handle(s, func(_ context.Context, got configdata.Document) error {
+			if !reflect.DeepEqual(got, large) {
+				t.Errorf("the handler got %+v, want %+v", got, large)
+			}
+			return nil
+		})
+	})
+	await.NoError(t, api.ConfirmSettings.Send(t.Context(), api.NewClient(s.Socket), large))
+
+	paused := roundTrip(t, api.PauseDrain, api.PauseOrder{Stream: "mqtt", Partition: api.AllPartitions, On: true},
+		api.PauseAnswer{Elsewhere: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})
+	if got := fmt.Sprint(paused.Elsewhere); got != "[mqtt/1 is drained by b mqtt/2 is drained by no gateway now]" {
+		t.Errorf("partitions of other gateways: got %s", got)
+	}
+	retried := roundTrip(t, api.RetryDrain, api.RetryOrder{}, api.RetryAnswer{})
+	if paused.Done == nil || retried.Done == nil || retried.Elsewhere == nil {
+		t.Errorf("got null in %#v or %#v; want empty lists", paused, retried)
+	}
+}
+
+// Commands and gateways of other versions rely on these paths and errors.
+func TestOrdersWithoutHandlers(t *testing.T) {
+	s, _ := start(t, example())
+	c := api.NewClient(s.Socket)
+	for want, patterns := range map[error]string{
+		api.ErrNoSite:    "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite",
+		api.ErrNoUplink:  "POST /drain/pause, POST /drain/skip, POST /drain/retry",
+		api.ErrNoPackage: "GET /update, POST /update, POST /update/install",
+	} {
+		for pattern := range strings.SplitSeq(patterns, ", ") {
+			method, path, _ := strings.Cut(pattern, " ")
+			if _, err := c.Request(t.Context(), method, path, []byte("{}")); !errors.Is(err, want) {
+				t.Errorf("%s: got %v, want %v", pattern, err, want)
+			}
+		}
+	}
+	if _, err := api.GetLogins.Send(t.Context(), c, api.UserQuery{}); err == nil || !strings.Contains(err.Error(), "404") {
+		t.Errorf("logins: got %v, want status 404", err)
+	}
+}
+
+func TestBadOrders(t *testing.T) {
+	s, _ := start(t, example(), func(s *Server) {
+		api.RemoveMember.Handle(s, func(_ context.Context, o api.MemberOrder) error { return errors.New("no such gateway: " + o.Name) })
+	})
+	c := api.NewClient(s.Socket)
+	if err := api.RemoveMember.Send(t.Context(), c, api.MemberOrder{Name: "x"}); err == nil || err.Error() != "no such gateway: x" {
+		t.Errorf("got %v, want the error of the handler", err)
+	}
+	for name, body := range map[string]string{
+		"not JSON": "name=a", "too long": `{"name":"` + strings.Repeat("a", api.DefaultMaxRequestBytes) + `"}`, "unknown field": `{"name":"a","soon":true}`, "empty": "",
+	} {
+		if _, err := c.Request(t.Context(), http.MethodPost, "/site/remove", []byte(body)); err == nil || !strings.HasPrefix(err.Error(), "bad order: ") {
+			t.Errorf("%s: got %v, want a bad order", name, err)
+		}
+	}
+	if _, err := c.Get(t.Context(), "/site/remove"); err == nil || !strings.Contains(err.Error(), "405") {
+		t.Errorf("GET: got %v, want status 405", err)
+	}
+}
+
+// The web page on this machine can pause the drain. The TCP address takes no other order, and none from other web pages.
+func TestOrdersOverTCP(t *testing.T) {
+	s, _ := start(t, example(), func(s *Server) {
+		api.PauseDrain.Handle(s, func(context.Context, api.PauseOrder) (api.PauseAnswer, error) { return api.PauseAnswer{}, nil })
+	})
+	own := "http://" + s.Addr().String()
+	expect := func(pattern, origin string, want int) {
+		method, path, _ := strings.Cut(pattern, " ")
+		r, err := http.NewRequest(method, own+path, strings.NewReader("{}"))
+		await.NoError(t, err)
+		if origin != "" {
+			r.Header.Set("Origin", origin)
+		}
+		answer, err := http.DefaultClient.Do(r)
+		await.NoError(t, err)
+		defer answer.Body.Close()
+		if answer.StatusCode != want {
+			t.Errorf("%s from %q: got %s, want %d", pattern, origin, answer.Status, want)
+		}
+	}
+	expect("POST /drain/pause", "", http.StatusOK)
+	expect("POST /drain/pause", own, http.StatusOK)
+	expect("POST /drain/pause", "http://evil.example", http.StatusForbidden)
+	for pattern := range api.Routes() {
+		if pattern != "POST /drain/pause" {
+			expect(pattern, "", http.StatusNotFound)
+		}
+	}
+}

@@ -1,0 +1,222 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"time"
+
+	"github.com/VictoriaMetrics/metrics"
+	"golang.org/x/net/netutil"
+
+	"cistern/agent/admin/audit"
+	"cistern/agent/admin/basicauth"
+	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/netutil/admission"
+)
+
+// Limits of the server, so that it takes little memory and time from the journal.
+const (
+	headerBytesMax = 8 << 10
+	idleTimeout    = 60 * time.Second
+	connectionsMax = 64 // per listener
+	remotesMax     = 16 // connections through the site port; more wait in port.Listener
+	tailsMax       = 4
+	importsMax     = 1 // chunks at a time, each of them in memory
+	updatesMax     = 1
+	stopTimeout    = time.Second
+)
+
+// Gatherer provides the data that a Server serves. It must allow concurrent calls.
+type Gatherer interface {
+	// Status returns the gateway's current state.
+	Status() *api.Document
+	// Devices returns the MQTT clients that match a filter; see health.ListDevices.
+	Devices(filter string) *api.DeviceList
+	// Tail calls emit for each committed record that matches q, in the order of
+	// each partition, until ctx is done, emit fails, or q.Count is reached.
+	Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRecord) error) error
+}
+
+// Server serves a gateway's state and takes orders for it. See the package comment.
+type Server struct {
+	Socket   string           // path of the unix socket; "" for none
+	HTTP     string           // TCP address; "" for none
+	Hosts    []string         // further names of HTTP, see admission.Hosts
+	Login    *basicauth.Guard // of users at the TCP address; nil if clients there need none
+	Gatherer Gatherer
+	Remote   net.Listener // connections of clients that have proved to have the site's key; may be nil
+
+	// AdmitOperator returns the operator behind a connection of Remote: see operator.Authenticator.
+	AdmitOperator func(tls.ConnectionState) (operator.PublicKey, error)
+
+	// Identify names the client behind a connection of Remote for the audit log. It may be nil.
+	Identify func(tls.ConnectionState) string
+	Audit    *audit.Log // may be nil
+
+	Layers func() config.Layers // see api.Client.Layers; may be nil
+
+	// Gateway returns a client for another gateway of the site, or nil for the name of this gateway. If Gateway is nil, the
+	// server answers for all names itself.
+	Gateway func(name string) (*api.Client, error)
+
+	// ReceiveUpdate is upgrade.System.Receive, or nil if the gateway does not run from the Debian package.
+	ReceiveUpdate func(ctx context.Context, file io.Reader, signature string) error
+
+	Transfer RecordTransfer // for exports and imports
+	Replay   ReplayFunc     // may be nil
+	Page     http.Handler   // the web page and its data; see package webui. May be nil
+	Sets     []*metrics.Set // further counters for /metrics
+
+	ReportEvery time.Duration // announced by the Reports that the server makes
+
+	Bundle map[string]func(io.Writer) error // parts of a support bundle, by name
+
+	Log *slog.Logger
+
+	handlers  map[*api.Route]api.Handler // see Register
+	stopWait  time.Duration              // for requests under way when the server stops; 0 means stopTimeout
+	tails     chan struct{}              // semaphore, as the next three: one element for each request under way
+	forwards  chan struct{}
+	imports   chan struct{}
+	updates   chan struct{}
+	tcp       net.Addr // nil if HTTP is ""
+	listeners []net.Listener
+	servers   []*http.Server
+}
+
+// Listen opens the socket and the TCP address. Run closes them.
+func (s *Server) Listen() error {
+	s.tails = make(chan struct{}, tailsMax)
+	s.forwards = make(chan struct{}, forwardsMax)
+	s.imports = make(chan struct{}, importsMax)
+	s.updates = make(chan struct{}, updatesMax)
+	if s.Socket != "" {
+		unix, err := listenUnix(s.Socket)
+		if err != nil {
+			return fmt.Errorf("status socket: %w", err)
+		}
+		s.add(peerListener{unix}, dataOwner, connectionsMax)
+	}
+	if s.Remote != nil {
+		s.add(peerListener{s.Remote}, keyHolder, remotesMax)
+	}
+	if s.HTTP == "" {
+		return nil
+	}
+	tcp, err := net.Listen("tcp", s.HTTP)
+	if err != nil {
+		for _, l := range s.listeners {
+			l.Close()
+		}
+		return fmt.Errorf("status http: %w", err)
+	}
+	clients := anyNetwork
+	switch {
+	case s.Login != nil:
+		clients = loggedIn
+	case tcp.Addr().(*net.TCPAddr).IP.IsLoopback():
+		clients = sameMachine
+	}
+	s.tcp = tcp.Addr()
+	s.add(tcp, clients, connectionsMax)
+	return nil
+}
+
+// Addr returns the address of the TCP listener, or nil if the server has only the unix socket.
+func (s *Server) Addr() net.Addr { return s.tcp }
+
+// add makes an HTTP server for l. Run starts it.
+func (s *Server) add(l net.Listener, clients audience, connections int) {
+	srv := &http.Server{
+		Handler:           s.reportPanics(s.handler(clients)),
+		ReadHeaderTimeout: api.ReadTimeout, // not ReadTimeout, which would end a tail
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    headerBytesMax,
+		ConnContext:       withPeer,
+		ErrorLog:          slog.NewLogLogger(s.logger().Handler(), slog.LevelDebug),
+	}
+	switch clients {
+	case loggedIn:
+		l = s.Login.Protect(srv, l)
+	case anyNetwork, sameMachine:
+		l = &admission.Listener{Listener: l, Table: admission.NewTable(connections, 0, "", "", nil)}
+	default: // its clients are authenticated, so further ones can wait
+		l = netutil.LimitListener(l, connections)
+	}
+	s.listeners, s.servers = append(s.listeners, l), append(s.servers, srv)
+}
+
+// Run serves until ctx is done. Then it ends all requests, tails included.
+func (s *Server) Run(ctx context.Context) error {
+	ended := make(chan error, len(s.servers))
+	for i, srv := range s.servers {
+		srv.BaseContext = func(net.Listener) context.Context { return ctx }
+		go func() { ended <- srv.Serve(s.listeners[i]) }()
+	}
+	var err error
+	running := len(s.servers)
+	select {
+	case <-ctx.Done():
+	case err = <-ended:
+		running--
+	}
+	for _, srv := range s.servers {
+		s.stop(srv)
+	}
+	for ; running > 0; running-- {
+		<-ended
+	}
+	if ctx.Err() != nil {
+		return nil
+	}
+	return fmt.Errorf("status server: %w", err)
+}
+
+// stop waits for requests under way, stopWait at most, then closes all connections.
+func (s *Server) stop(srv *http.Server) {
+	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(s.stopWait, stopTimeout))
+	defer cancel()
+	if srv.Shutdown(ctx) != nil {
+		srv.Close()
+	}
+}
+
+func (s *Server) logger() *slog.Logger { return cmp.Or(s.Log, slog.New(slog.DiscardHandler)) }
+
+// listenUnix opens a socket to which only this user can connect. It replaces the
+// socket file of an agent that was killed.
+func listenUnix(path string) (net.Listener, error) {
+	if info, err := os.Lstat(path); err == nil {
+		if info.Mode()&os.ModeSocket == 0 {
+			return nil, fmt.Errorf("%s exists and is not a socket; remove it, or set another path: socket in [status]", path)
+		}
+		if c, err := net.DialTimeout("unix", path, time.Second); err == nil {
+			c.Close()
+			return nil, fmt.Errorf("%s is in use by another process", path)
+		}
+		if err := os.Remove(path); err != nil {
+			return nil, err
+		}
+	} else if !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	l, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(path, 0o600); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
+}

@@ -1,0 +1,74 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/agent/api"
+	"cistern/bridge/transfer"
+	"cistern/gossip/metadata"
+)
+
+// RecordTransfer exports stored records, and imports those of another gateway.
+type RecordTransfer interface {
+	Export(ctx context.Context, q transfer.Query, give func(*transfer.Piece) error) error
+	Import(ctx context.Context, c transfer.Chunk) (transfer.ImportResult, error)
+}
+
+const (
+	// transferTimeout is for one piece of an export or import. The client may write a whole file to a
+	// slow USB stick meanwhile.
+	transferTimeout = 5 * time.Minute
+	// chunkHeadMax is the maximum size of a chunk without its batches.
+	chunkHeadMax = 16 << 10
+)
+
+// export writes the records that match the query.
+func (s *Server) export(w http.ResponseWriter, r *http.Request) {
+	var q transfer.Query
+	if err := json.Unmarshal([]byte(r.URL.Query().Get("q")), &q); err != nil {
+		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad query: %v", err))
+		return
+	}
+	control, out := http.NewResponseController(w), msgpack.NewEncoder(w)
+	last := api.ExportMessage{Ended: true}
+	err := s.Transfer.Export(r.Context(), q, func(p *transfer.Piece) error {
+		_ = control.SetWriteDeadline(time.Now().Add(transferTimeout))
+		return out.Encode(api.ExportMessage{Piece: p})
+	})
+	if err != nil {
+		last.Problem = err.Error()
+	}
+	_ = out.Encode(last) // fails only if the client has gone
+}
+
+// importChunk stores a chunk, and answers when its records are confirmed. Only one chunk is in
+// memory at a time.
+func (s *Server) importChunk(w http.ResponseWriter, r *http.Request) {
+	select {
+	case s.imports <- struct{}{}:
+		defer func() { <-s.imports }()
+	case <-r.Context().Done():
+		return
+	}
+	control := http.NewResponseController(w)
+	_ = control.SetReadDeadline(time.Now().Add(transferTimeout))
+	_ = control.SetWriteDeadline(time.Now().Add(2 * transferTimeout))
+	var c transfer.Chunk
+	if err := msgpack.NewDecoder(http.MaxBytesReader(w, r.Body, metadata.LargeBatchBytesMax+chunkHeadMax)).Decode(&c); err != nil {
+		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad chunk: %v", err))
+		return
+	}
+	_ = control.SetReadDeadline(time.Time{}) // see readOrder
+	t, err := s.Transfer.Import(r.Context(), c)
+	if err != nil {
+		writeError(w, http.StatusUnprocessableEntity, err.Error())
+		return
+	}
+	writeJSON(w, http.StatusOK, t)
+}

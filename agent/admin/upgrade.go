@@ -1,0 +1,77 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
+)
+
+const (
+	// updateStallMax is how long a client may send nothing of an update.
+	updateStallMax = 30 * time.Second
+	// updateTimeout is for the whole file: a package over a slow uplink.
+	updateTimeout = time.Hour
+	// lingerMax is how long the server reads on after an error. If it closed the connection with
+	// bytes unread, the client would not get the response.
+	lingerMax = 5 * time.Second
+)
+
+// serveUpdate passes a package on while it arrives.
+func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
+	if s.ReceiveUpdate == nil {
+		writeError(w, http.StatusConflict, api.ErrNoPackage.Error())
+		return
+	}
+	select {
+	case s.updates <- struct{}{}:
+	default:
+		writeError(w, http.StatusServiceUnavailable, "another update is being received; try again when it has ended")
+		return
+	}
+	done := sync.OnceFunc(func() { <-s.updates })
+	defer done()
+	if r.ContentLength > upgrade.BytesMax {
+		writeError(w, http.StatusRequestEntityTooLarge, fmt.Sprintf("the file is too large for an update: %d bytes, and the limit is %d", r.ContentLength, upgrade.BytesMax))
+		return
+	}
+	control := http.NewResponseController(w)
+	_ = control.EnableFullDuplex() // the response may be written before the whole file is read
+	ctx, cancel := context.WithTimeout(r.Context(), updateTimeout)
+	defer cancel()
+	q := r.URL.Query()
+	err := s.ReceiveUpdate(ctx, &updateBody{http.MaxBytesReader(w, r.Body, upgrade.BytesMax), control}, q.Get("signature"))
+	done() // before the response, since the client may then send the next file at once
+	_ = control.SetWriteDeadline(time.Now().Add(api.WriteTimeout))
+	if err == nil {
+		writeJSON(w, http.StatusOK, struct{}{})
+		return
+	}
+	w.Header().Set("Connection", "close")
+	writeError(w, http.StatusUnprocessableEntity, err.Error())
+	_ = control.Flush()
+	_ = control.SetReadDeadline(time.Now().Add(lingerMax))
+	_, _ = io.Copy(io.Discard, r.Body)
+}
+
+// updateBody reads a request's body. It fails if the client sends nothing for updateStallMax.
+type updateBody struct {
+	io.Reader
+	control *http.ResponseController
+}
+
+// Read implements io.Reader.
+func (u *updateBody) Read(b []byte) (int, error) {
+	_ = u.control.SetReadDeadline(time.Now().Add(updateStallMax))
+	n, err := u.Reader.Read(b)
+	if errors.Is(err, io.EOF) { // see readOrder
+		_ = u.control.SetReadDeadline(time.Time{})
+	}
+	return n, err
+}

@@ -1,0 +1,107 @@
+package api
+
+import (
+	"slices"
+
+	"cistern/gossip/metadata"
+)
+
+// Storage describes the journal and its file system.
+type Storage struct {
+	StoreStats
+	FreeBytes        int64  `json:"free_bytes"`         // of the file system
+	DailyWriteBudget int64  `json:"daily_write_budget"` // bytes; 0 for no budget
+	WriteBudgetWhy   string `json:"write_budget_why"`
+	WriteAllowance   int64  `json:"write_allowance_bytes"`  // may be written before commits wait for the budget
+	WaitsForBudget   bool   `json:"waits_for_write_budget"` // confirmations did so in the last minute
+	Lost             []Loss `json:"lost,omitempty"`         // confirmed records that flash lost and no other gateway has; the newest ranges last
+
+	// The first three follow from segstore.Usage. They include the partitions of which this gateway is a follower.
+	CapacityBytes int64    `json:"capacity_bytes"` // disk space that a backlog can take before records may be rejected or dropped
+	BacklogBytes  int64    `json:"backlog_bytes"`  // disk space of the backlog once it is repacked
+	AddedBytes    int64    `json:"added_bytes"`    // disk space that the records since the start would take as a backlog
+	Forecast      Forecast `json:"forecast"`
+}
+
+// BacklogFraction returns the fraction of the capacity that the backlog takes, from 0 to 1.
+func (s *Storage) BacklogFraction() float64 {
+	return min(1, float64(s.BacklogBytes)/float64(max(1, s.CapacityBytes)))
+}
+
+// StoreStats has counters since the process started, and the space that the store uses. It mirrors segstore.Stats.
+type StoreStats struct {
+	Commits      int64 `json:"commits"`       // one write and one flush each
+	BytesWritten int64 `json:"written_bytes"` // whole pages, with the footers of segments and packed files, without the zeros that prepare a segment file
+	Batches      int64 `json:"batches"`
+	Latches      int64 `json:"latches"` // failed writes or syncs
+	Damaged      int64 `json:"damaged"` // ranges of commits that were confirmed and that flash has lost
+
+	PackedFiles      int    `json:"packed_files"`
+	PackedBytes      int64  `json:"packed_bytes"`           // on disk; a part of used_bytes
+	RepackWritten    int64  `json:"repack_written_bytes"`   // a part of written_bytes
+	RepackedSegments int64  `json:"repacked_segments"`      // that were freed because packed files have their records
+	RepackError      string `json:"repack_error,omitempty"` // why repacking fails; the backlog takes much more space meanwhile
+
+	Patches        int   `json:"patches"`         // packed files with records that flash lost here, and that were fetched from another replica; until they are merged
+	PatchedRecords int64 `json:"patched_records"` // without those that their logs no longer have
+	PatchedBytes   int64 `json:"patched_bytes"`
+
+	UsedBytes  int64  `json:"used_bytes"`
+	TotalBytes int64  `json:"total_bytes"` // with segments that are ready for use
+	MaxBytes   int64  `json:"max_bytes"`   // limit of total_bytes
+	Segments   int    `json:"segments"`    // in use
+	Latched    bool   `json:"latched"`     // a lane has stopped after a failed write or sync, and confirms nothing
+	LatchCause string `json:"latch_cause,omitempty"`
+	Full       bool   `json:"full"` // a lane has no space for records
+
+	Unreadable []string `json:"unreadable,omitempty"` // the first ranges of records that the disk fails to read, with the error
+
+	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane
+}
+
+// Loss is a range of acknowledged records that are gone for good: the disk lost them, no other replica has them, and they were
+// not drained. It mirrors segstore.Loss.
+type Loss struct {
+	Stream    string  `json:"stream"`
+	Partition int32   `json:"partition"`
+	First     int64   `json:"first"`
+	Last      int64   `json:"last"`                    // First-1 if only Unknown is lost
+	Records   int64   `json:"records"`                 // number of lost records; the range may have others between them
+	Unknown   int64   `json:"unknown_bytes,omitempty"` // the log's end is lost as well: at most as many records as fit these bytes
+	Seconds   float64 `json:"seconds"`                 // since the loss was found, without the time during which the store was closed
+	Dismissed bool    `json:"dismissed,omitempty"`     // see segstore.Store.DismissLosses
+}
+
+// CountLost adds the lost records in Storage.Lost to the counts of their partitions and streams.
+func (d *Document) CountLost() {
+	for _, l := range d.Storage.Lost {
+		i := slices.IndexFunc(d.Streams, func(s Stream) bool { return s.Name == l.Stream })
+		if i < 0 {
+			i = slices.IndexFunc(d.Streams, func(s Stream) bool { return s.Name == metadata.Origin(l.Stream) })
+		}
+		if i < 0 || int(l.Partition) >= len(d.Streams[i].Partitions) {
+			continue
+		}
+		s := &d.Streams[i]
+		p := &s.Partitions[l.Partition]
+		p.Lost += l.Records
+		s.Lost += l.Records
+		p.LostUnknown = max(p.LostUnknown, l.Unknown)
+	}
+}
+
+// NewlyDropped returns the sum of Partition.NewlyDropped.
+func (s *Stream) NewlyDropped() (n int64) {
+	for i := range s.Partitions {
+		n += s.Partitions[i].NewlyDropped
+	}
+	return n
+}
+
+// SiteLosses returns Site.Losses, or nil for a standalone gateway.
+func (d *Document) SiteLosses() []metadata.Loss {
+	if d.Site == nil {
+		return nil
+	}
+	return d.Site.Losses
+}

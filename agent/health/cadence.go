@@ -1,0 +1,42 @@
+package health
+
+import (
+	"time"
+
+	"cistern/agent/api"
+)
+
+// CadenceMeter finds the Cadence of a counter. The zero value is ready. It is not safe for concurrent use.
+type CadenceMeter struct {
+	last     int64
+	isSet    bool
+	arrivals []time.Time // the last times at which the counter had grown, oldest first
+}
+
+const (
+	steadyArrivals = 4 // so that a person who tries a few messages is no steady device
+	minArrivalGap  = 4 * time.Second
+	maxArrivalGap  = time.Minute
+	sporadicFor    = 2 * time.Minute
+)
+
+// Update takes the counter's value, which should happen every few seconds.
+func (m *CadenceMeter) Update(now time.Time, count int64) api.Cadence {
+	hasGrown := m.isSet && count > m.last
+	m.last, m.isSet = count, true
+	if n := len(m.arrivals); hasGrown && (n == 0 || now.Sub(m.arrivals[n-1]) >= minArrivalGap) {
+		m.arrivals = append(m.arrivals[max(0, n+1-steadyArrivals):], now)
+	}
+	if len(m.arrivals) == 0 {
+		return api.Silent
+	}
+	latest := m.arrivals[len(m.arrivals)-1]
+	silence, gap := now.Sub(latest), latest.Sub(m.arrivals[0])/(steadyArrivals-1)
+	switch {
+	case len(m.arrivals) == steadyArrivals && gap <= maxArrivalGap && silence <= 2*gap:
+		return api.Steady
+	case silence <= sporadicFor:
+		return api.Sporadic
+	}
+	return api.Silent
+}

@@ -1,0 +1,149 @@
+// Package digest condenses a gateway's full status into its short report ([NewReport]), and counts the records that lack copies
+// ([Durability]). Both are pure functions of an api.Document, so they also work on the status of another gateway.
+package digest
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+)
+
+// NewReport returns the report of the gateway that d describes. The next one has to follow within next. It is 0 for the
+// last report before a stop.
+func NewReport(d *api.Document, next time.Duration) *api.Report {
+	r := &api.Report{
+		Version: api.ReportVersion, Site: d.Gateway.Site, Gateway: d.Gateway.Name, ID: d.Gateway.ID, Software: d.Gateway.Version,
+		Time: time.Now().UTC().Truncate(time.Second), Clock: d.Gateway.Clock, NextSeconds: int(math.Ceil(next.Seconds())),
+		Started: d.Gateway.Started.UTC().Truncate(time.Second),
+		Uplink:  d.Uplink.State, Centre: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes, Forecast: d.Storage.Forecast,
+		Rates: api.Rates{Received: roundRate(d.MQTT.ReceivedPerSecond), Drained: roundRate(d.Uplink.RecordsPerSecond), DrainedBytes: roundRate(d.Uplink.BytesPerSecond)},
+	}
+	addStreams(r, d)
+	r.Durability = Durability(d)
+	r.Left = d.Site.Names(func(m *api.Member) bool { return m.State == api.MemberLeft })
+	r.Away = d.Site.Names((*api.Member).IsDead)
+	addBoard(r, d.Board)
+	for _, o := range cmp.Or(d.Settings, new(api.SettingsState)).Changes {
+		o.Reason = human.Shorten(o.Reason, api.ReportDetailMax)
+		r.Changes = append(r.Changes, o)
+	}
+	all := d.Warnings()
+	r.Warnings = slices.Clone(all[:min(len(all), api.ReportWarningsMax)])
+	r.MoreWarnings = len(all) - len(r.Warnings)
+	for i := range r.Warnings {
+		w := &r.Warnings[i]
+		w.Since = w.Since.UTC().Truncate(time.Second)
+		w.Detail = human.Shorten(w.Detail, api.ReportDetailMax)
+	}
+	return r
+}
+
+// addStreams sums the partitions that the gateway answers for, by the streams' names at the centre.
+func addStreams(r *api.Report, d *api.Document) {
+	byName := map[string]*api.Backlog{}
+	for i := range d.Streams {
+		s := &d.Streams[i]
+		if metadata.IsReserved(s.Name) && s.Origin == "" {
+			continue
+		}
+		backlog := countPartitions(r, d, s)
+		if isKept(s) && len(r.SiteOnly) < api.ReportStreamsMax {
+			r.SiteOnly = append(r.SiteOnly, s.Name)
+		}
+		if s.SiteOnly {
+			continue
+		}
+		name := cmp.Or(s.Origin, s.Name)
+		sum := byName[name]
+		if sum == nil {
+			sum = &api.Backlog{OldestSeconds: -1}
+			byName[name] = sum
+		}
+		sum.Add(backlog)
+		if s.Parked != nil && s.Parked.Records > 0 { // without confirmed records, the age is that of unconfirmed ones
+			sum.Add(api.Backlog{Records: s.Parked.Records, Bytes: s.Parked.Bytes, OldestSeconds: s.Parked.OldestSeconds})
+		}
+	}
+	r.Backlog.OldestSeconds = -1
+	r.Streams = make([]api.ReportStream, 0, len(byName)) // [] in JSON, not null
+	for name, b := range byName {
+		b.OldestSeconds = float64(int64(b.OldestSeconds))
+		r.Backlog.Add(*b)
+		r.Streams = append(r.Streams, api.ReportStream{Name: name, Backlog: *b})
+	}
+	slices.SortFunc(r.Streams, func(a, b api.ReportStream) int {
+		return cmp.Or(cmp.Compare(b.Backlog.Records, a.Backlog.Records), cmp.Compare(a.Name, b.Name))
+	})
+	r.MoreStreams = max(0, len(r.Streams)-api.ReportStreamsMax)
+	r.Streams = r.Streams[:len(r.Streams)-r.MoreStreams]
+}
+
+// countPartitions counts the partitions of s that the gateway answers for, and returns their backlog.
+func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog {
+	sum := api.Backlog{OldestSeconds: -1}
+	for i := range s.Partitions {
+		p := &s.Partitions[i]
+		if !answersFor(d, p, r.NextSeconds == 0) {
+			continue
+		}
+		sum.Add(p.Backlog)
+		if d.Site == nil || p.Role == api.RoleLeader {
+			r.Leads++
+		}
+		if p.UnderReplicated {
+			r.UnderReplicated++
+		}
+		if d.Site != nil && p.Leader == "" {
+			r.Leaderless++
+		}
+	}
+	return sum
+}
+
+// answersFor reports whether the gateway counts a partition in its reports: it leads the partition. If the
+// leader is not in touch, it is the first replica in touch that does. A gateway that stops counts only
+// partitions that it can't hand over.
+func answersFor(d *api.Document, p *api.Partition, stops bool) bool {
+	if d.Site == nil || p.Leader == d.Gateway.Name && !stops {
+		return true
+	}
+	inTouch := func(name string) bool {
+		m := d.Site.Member(name)
+		return m != nil && (m.Self || m.IsPresent()) && !(m.Self && stops)
+	}
+	if inTouch(p.Leader) {
+		return false
+	}
+	candidates := slices.Concat(p.ISR, p.ELR, p.Replicas) // one that lags behind knows only a part of the backlog
+	first := slices.IndexFunc(candidates, inTouch)
+	if first < 0 {
+		return p.Leader == d.Gateway.Name
+	}
+	return candidates[first] == d.Gateway.Name
+}
+
+// addBoard adds the wear of the journal's card, and the highest temperature.
+func addBoard(r *api.Report, b *api.Board) {
+	if b == nil {
+		return
+	}
+	for i := range b.Disks {
+		if used := b.Disks[i].LifeUsed(); b.Disks[i].Device == b.DataOn && used > 0 {
+			r.CardLifeUsed = new(float64(used))
+		}
+	}
+	if len(b.Temperatures) > 0 {
+		r.Celsius = new(b.Hottest())
+	}
+}
+
+// roundRate rounds to one decimal, which keeps the JSON short.
+func roundRate(r float64) float64 { return math.Round(r*10) / 10 }
+
+// isKept reports whether the stream has messages of devices that never go to the centre.
+func isKept(s *api.Stream) bool { return s.SiteOnly && !metadata.IsReserved(s.Name) }

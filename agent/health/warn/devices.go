@@ -1,0 +1,76 @@
+package warn
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/bridge/problem"
+	"cistern/gossip/base/human"
+)
+
+// problemsShown is the number of problems that the detail of a warning names.
+const problemsShown = 3
+
+// OfDevices sets and clears the warnings about devices that can't connect, and about
+// messages and subscriptions that are refused.
+func OfDevices(h *Health, m *api.MQTT) {
+	for _, code := range append([]api.Code{api.FileWrong, api.CertificateExpires, api.CertificateUnusable}, api.DeviceCodes...) {
+		var all []string
+		var subject api.Subject
+		for _, t := range m.Problems {
+			if t.Kind == string(code) {
+				all = append(all, problemText(&t))
+				subject = api.Subject{Device: human.Shorten(t.Client, api.ReportNameMax), User: human.Shorten(t.User, api.ReportNameMax)}
+			}
+		}
+		if len(all) > 1 {
+			subject = api.Subject{}
+		}
+		if more := len(all) - problemsShown; more > 0 {
+			all = append(all[:problemsShown], fmt.Sprintf("and %d more in `cistern status --json`", more))
+		}
+		h.Update(code, len(all) > 0, "%s", strings.Join(all, "; "))
+		h.SetSubject(code, subject)
+	}
+}
+
+// problemText describes a problem in one sentence.
+func problemText(t *problem.Problem) string {
+	text := t.Reason
+	if device := deviceText(t); device != "" {
+		text = device + ": " + text
+	}
+	switch {
+	case t.Count == 0:
+		return text
+	case t.Kind == problem.DevicesLimited:
+		text += fmt.Sprintf(", %s turned away", human.Count(t.Count))
+	default:
+		text += ", " + human.Plural(t.Count, "time")
+	}
+	if age := time.Since(t.Last); age >= time.Minute {
+		text += fmt.Sprintf(", last %s ago", human.Age(age))
+	}
+	return text
+}
+
+// deviceText names the device that has the problem, such as press-7 (user "press7", 10.0.0.17), topic
+// a/b.
+func deviceText(t *problem.Problem) string {
+	user := ""
+	if t.User != "" {
+		user = fmt.Sprintf("user %q", t.User)
+	}
+	known := slices.DeleteFunc([]string{t.Client, user, t.Address}, func(s string) bool { return s == "" })
+	text := strings.Join(known, ", ")
+	if len(known) > 1 {
+		text = fmt.Sprintf("%s (%s)", known[0], strings.Join(known[1:], ", "))
+	}
+	if t.Topic != "" {
+		text += ", topic " + t.Topic
+	}
+	return text
+}

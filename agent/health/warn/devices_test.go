@@ -1,0 +1,57 @@
+package warn
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/bridge/problem"
+)
+
+func TestDeviceWarnings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		now := time.Now()
+		for want, p := range map[string]problem.Problem{
+			`press-7 (user "press7", 10.0.0.17): unknown user or wrong password, 12 times`: {
+				Kind: problem.DevicesRefused, Client: "press-7", User: "press7", Address: "10.0.0.17", Reason: "unknown user or wrong password", Count: 12, Last: now},
+			`10.0.0.66: no CONNECT, 1 time, last 5m ago`: {
+				Kind: problem.DevicesRefused, Address: "10.0.0.66", Reason: "no CONNECT", Count: 1, Last: now.Add(-5 * time.Minute)},
+			`users:3: expected name:hash`: {
+				Kind: problem.DevicesRefused, Reason: "users:3: expected name:hash"},
+			`connections_max = 1000 in [mqtt] is reached, 2,014 turned away`: {
+				Kind: problem.DevicesLimited, Reason: "connections_max = 1000 in [mqtt] is reached", Count: 2014, Last: now},
+			`ESP8266Client: devices at 10.0.0.5 and 10.0.0.9, 14 times`: {
+				Kind: problem.ClientIDShared, Client: "ESP8266Client", Reason: "devices at 10.0.0.5 and 10.0.0.9", Count: 14, Last: now},
+			`logger (10.0.0.4), topic $SYS/state: never stored, 3 times`: {
+				Kind: problem.MessagesRefused, Client: "logger", Address: "10.0.0.4", Topic: "$SYS/state", Reason: "never stored", Count: 3, Last: now},
+			`panel (10.0.0.8), topic press/#: no right, 2 times`: {
+				Kind: problem.SubscriptionsRefused, Client: "panel", Address: "10.0.0.8", Topic: "press/#", Reason: "no right", Count: 2, Last: now},
+		} {
+			var h Health
+			OfDevices(&h, &api.MQTT{Problems: []problem.Problem{p}})
+			if all := h.Active(); len(all) != 1 || all[0].Code != api.Code(p.Kind) || all[0].Detail != want {
+				t.Errorf("got %+v\nwant %s", all, want)
+			}
+			OfDevices(&h, &api.MQTT{})
+			if all := h.Active(); len(all) != 0 {
+				t.Errorf("got %+v after the end of the problem, want no warning", all)
+			}
+		}
+	})
+}
+
+// The detail names problemsShown devices, and the number of the others.
+func TestDeviceWarningWithManyDevices(t *testing.T) {
+	var m api.MQTT
+	for _, id := range []string{"press-0", "press-1", "press-2", "press-3", "press-4"} {
+		m.Problems = append(m.Problems, problem.Problem{Kind: problem.DevicesRefused, Client: id})
+	}
+	var h Health
+	OfDevices(&h, &m)
+	detail := h.Active()[0].Detail
+	if !strings.Contains(detail, "press-2") || strings.Contains(detail, "press-3") || !strings.HasSuffix(detail, "; and 2 more in `cistern status --json`") {
+		t.Errorf("got %q, want three devices and the number of the others", detail)
+	}
+}

@@ -1,0 +1,190 @@
+package warn
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/bridge/status"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+)
+
+const (
+	// scheduleGrace is the age that a backlog may reach while the uplink's schedule is closed.
+	scheduleGrace = 24 * time.Hour
+	// stallMax is how long a flow may make no progress although the centre answers.
+	stallMax = 30 * time.Second
+	// openingMax is the time for the requests before the first record: about ten, and a
+	// busy radio link needs 4 s for each.
+	openingMax = 45 * time.Second
+	// outageMin is how long the uplink has to be down to count as an outage. Some centres
+	// refuse a batch by closing the connection, which makes a shorter break.
+	outageMin = 15 * time.Second
+	// slowBytes is a backlog that even a slow uplink can send within one request timeout. With a
+	// larger backlog, one timeout is no reason for a warning: the next request gets more time.
+	slowBytes = 64 << 10
+	// failureGrace is how long a flow may need to make progress after a failure.
+	failureGrace = 10 * time.Second
+)
+
+// stall describes a drain flow that has records to send but does not get past its position.
+type stall struct {
+	since   time.Time
+	failed  time.Time // of the first failure after since; zero if there was none
+	stopped bool      // the warning holds, until the position changes
+}
+
+// warnOfDrain sets and clears the warnings about the uplink and the drain.
+func (w *Warner) warnOfDrain(h *Health, d *api.Document) {
+	now := h.now()
+	u := &d.Uplink
+	siteHasUplink := d.Site != nil && d.Site.HasUplink()
+	isDown := u.State == status.UplinkDown || u.State == status.UplinkConnecting && now.Sub(u.Since) >= outageMin
+	if u.State != status.UplinkStandby || siteHasUplink {
+		w.unbridgedSince = time.Time{}
+	} else { // no gateway has the bridge's connection
+		w.unbridgedSince = cmp.Or(w.unbridgedSince, now)
+		isDown = now.Sub(w.unbridgedSince) >= outageMin
+	}
+	h.Update(api.UplinkDown, w.hasOutage(d, isDown, siteHasUplink), "%s", uplinkError(u))
+	h.Update(api.NoUplinkConfigured, u.State == status.UplinkNone && !siteHasUplink, "")
+	h.Update(api.TopicsCreated, len(u.Created) > 0, "%s did not exist", human.Names(u.Created))
+	h.Update(api.CentreTooOld, u.TooOld != "", "%s", u.TooOld)
+	h.Update(api.UpstreamLimited, len(u.Fallbacks) > 0, "%s", u.FallbackNames())
+	h.Update(api.CentreDrops, u.Drops != "", "%s", u.Drops)
+	stopped := w.stoppedHere(d, now)
+	w.drainStopped.Store(len(stopped) > 0)
+	warnOfOthers(h, api.DrainStopped, stopped, d.Site.OthersAlive(func(m *api.Member) bool { return m.DrainStopped }))
+	warnOfQuarantine(h, d)
+	warnOfTimes(h, d)
+	warnOfClock(h, u)
+	warnOfPacing(h, d)
+	warnOfGrowth(h, d)
+}
+
+// hasOutage reports whether the failure of this gateway's uplink holds records up. On a site another gateway takes over, but
+// it notices a failure of its own uplink only when it sends. So its word counts for a partition that this gateway could not
+// drain only once that has made progress.
+func (w *Warner) hasOutage(d *api.Document, isDown, siteHasUplink bool) bool {
+	before := w.stuck
+	w.stuck = map[metadata.PartitionID]int64{}
+	if !isDown {
+		return false
+	}
+	for s, p := range d.Partitions() {
+		if p.Backlog.Records == 0 || p.Paused {
+			continue
+		}
+		done := p.HighWatermark - p.Backlog.Records
+		doneBefore, wasStuck := before[s.ID(p)]
+		if d.Drains(p) || wasStuck && done <= doneBefore {
+			w.stuck[s.ID(p)] = max(done, doneBefore)
+		}
+	}
+	return !siteHasUplink || len(w.stuck) > 0
+}
+
+// Stopped reports whether this gateway's drain had stopped for a partition in the last document.
+func (w *Warner) Stopped() bool { return w.drainStopped.Load() }
+
+// uplinkError returns the reason why the centre can't be reached, and the section of the
+// configuration that has its address.
+func uplinkError(u *status.Uplink) string {
+	why := cmp.Or(u.LastError, "no answer yet from "+human.Names(u.Brokers))
+	if u.State == status.UplinkStandby {
+		why = "no gateway of the site is connected to " + human.Names(u.Brokers)
+	}
+	if u.Kind == "" {
+		return why
+	}
+	return fmt.Sprintf("[uplink.%s]: %s", u.Kind, why)
+}
+
+// stoppedHere returns the partitions that this gateway can't drain although the centre answers,
+// grouped by reason. A flow without progress alone does not count, since a large batch takes
+// minutes on a slow uplink.
+func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
+	up := d.Uplink.State == status.UplinkUp
+	outage := !up && now.Sub(d.Uplink.Since) >= outageMin
+	maybeSlow := d.BacklogTotal().Bytes > slowBytes
+	stalls := map[string]stall{}
+	var stopped human.Groups
+	for s, p := range d.Partitions() {
+		name := s.ID(p).String()
+		for _, f := range p.Flows {
+			if !hasWork(&f, p.HighWatermark) {
+				continue
+			}
+			key := fmt.Sprintf("%s %d", name, f.Position) // stays the same if the flow is split
+			flow, isKnown := w.stalls[key]
+			if !isKnown || outage {
+				flow = stall{since: now}
+			}
+			flow.update(&f, now, up, maybeSlow)
+			stalls[key] = flow
+			if flow.stopped {
+				stopped.Add(name, cmp.Or(f.Reason, "the centre does not answer the requests that come before the first record; if it has a quota for this gateway, raise it"))
+			}
+		}
+	}
+	w.stalls = stalls
+	var all []string
+	for why, partitions := range stopped.All() {
+		all = append(all, human.Names(partitions)+": "+why)
+	}
+	return all[:min(len(all), human.MaxNames)]
+}
+
+// hasWork reports whether a flow has records to send, and neither pacing nor an operator
+// holds them back.
+//
+// If a stopped flow's position is above the high watermark, an older log has replaced the former
+// one. Then new records get offsets that the centre already has, and can't be sent.
+func hasWork(f *status.FlowStatus, highWatermark int64) bool {
+	switch f.State {
+	case status.StateConnecting, status.StateDraining, status.StateRetrying:
+		return f.Lag > 0
+	case status.StateStopped:
+		return f.Lag > 0 || f.Position > highWatermark
+	}
+	return false
+}
+
+// update sets s.stopped if the flow can't go on. up reports whether the centre answers, maybeSlow
+// whether a single failure may be due to a slow uplink.
+func (s *stall) update(f *status.FlowStatus, now time.Time, up, maybeSlow bool) {
+	if s.failed.IsZero() && f.FailedAt.After(s.since) {
+		s.failed = f.FailedAt
+	}
+	if f.State == status.StateStopped || up && now.Sub(s.since) >= stallMax && s.hasFailed(f, now, maybeSlow) {
+		s.stopped = true
+	}
+}
+
+func (s *stall) hasFailed(f *status.FlowStatus, now time.Time, maybeSlow bool) bool {
+	if s.failed.IsZero() { // without a failure, only if the first attempt does not end
+		return f.State == status.StateConnecting && f.FailedAt.IsZero() && now.Sub(s.since) >= openingMax
+	}
+	isRepeated := f.FailedAt.After(s.failed)
+	return isRepeated || !maybeSlow && now.Sub(s.failed) >= failureGrace
+}
+
+// warnOfPacing sets and clears the warnings about records that an operator, the daily budget or the
+// schedule holds back.
+func warnOfPacing(h *Health, d *api.Document) {
+	var paused []string
+	for s, p := range d.Partitions() {
+		if p.Paused {
+			paused = append(paused, s.ID(p).String())
+		}
+	}
+	h.Update(api.DrainPaused, len(paused) > 0, "%s", human.Names(paused))
+	p := cmp.Or(d.Uplink.Pacing, &status.Pacing{Open: true})
+	backlog := d.BacklogTotal()
+	h.Update(api.BudgetSpent, p.IsSpent() && backlog.Records > 0, "%s of %s; %s waiting", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
+	old := time.Duration(backlog.OldestSeconds * float64(time.Second))
+	h.Update(api.ScheduleClosed, !p.Open && !p.IsSpent() && len(p.Schedule) > 0 && old > scheduleGrace,
+		"%s waiting, the oldest for %s", human.Plural(backlog.Records, "record"), human.Age(old))
+}

@@ -1,0 +1,308 @@
+package warn
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/agent/api/apitest"
+	"cistern/bridge/status"
+)
+
+// drainState is the state of a gateway with one partition of 100 records. Times are seconds since
+// the beginning of a test.
+type drainState struct {
+	uplink   string // up, down or connecting
+	since    int    // of uplink
+	state    string // of the drain
+	position int64
+	failed   int   // time of the last failure; 0 if there was none at this position
+	bytes    int64 // size of the backlog
+	split    bool  // the flow is split, by live_first
+}
+
+func (d drainState) document(begin time.Time) *api.Document {
+	at := func(second int) time.Time { return begin.Add(time.Duration(second) * time.Second) }
+	f := status.FlowStatus{To: -1, Position: d.position, Lag: max(0, 100-d.position), State: d.state}
+	if d.split {
+		f.Kind, f.To = status.Backfill, 100
+	}
+	if d.failed > 0 {
+		f.FailedAt, f.Reason = at(d.failed), "the disk is full"
+	}
+	return &api.Document{
+		Uplink: status.Uplink{State: d.uplink, Since: at(d.since), Brokers: []string{"kafka1:9092"}, Kind: "kafka"},
+		Streams: []api.Stream{{Name: "mqtt", Backlog: api.Backlog{Records: 100 - d.position, Bytes: d.bytes},
+			Partitions: []api.Partition{{HighWatermark: 100, PartitionStatus: status.PartitionStatus{Flows: []status.FlowStatus{f}}}}}},
+	}
+}
+
+// last returns the time of the latest event until t. The first event is at first, the others follow
+// at this interval. The result is 0 if t is before first.
+func last(t, first, interval int) int {
+	if t < first {
+		return 0
+	}
+	return t - (t-first)%interval
+}
+
+// The warnings are checked every 5 seconds. If the drain makes no progress, DRAIN_STOPPED or
+// UPLINK_DOWN begins within a minute. If it makes progress, or is paused or paced, neither begins.
+func TestDrainStoppedTiming(t *testing.T) {
+	const never = 1000
+	small, large := int64(5000), int64(5<<20)
+	for name, test := range map[string]struct {
+		at            func(t int) drainState
+		stopped, down [2]int // earliest and latest time at which the warning may begin; zero if it must not
+		ends          int    // time from which on there must be no warning; 0 if not checked
+	}{
+		"each request is refused": {func(t int) drainState {
+			return drainState{uplink: "up", state: status.StateRetrying, failed: last(t, 1, 5), bytes: large}
+		}, [2]int{30, 60}, [2]int{}, 0},
+		"refused, then progress": {func(t int) drainState {
+			if t > 100 {
+				return drainState{uplink: "up", state: status.StateDraining, position: int64(t / 10)}
+			}
+			return drainState{uplink: "up", state: status.StateRetrying, failed: last(t, 1, 5)}
+		}, [2]int{30, 60}, [2]int{}, 105},
+		"stopped, needs an operator": {func(t int) drainState {
+			if t%10 == 0 && t > 0 { // a new attempt
+				return drainState{uplink: "up", state: status.StateConnecting, failed: t - 10 + 1}
+			}
+			return drainState{uplink: "up", state: status.StateStopped, failed: last(t, 1, 10)}
+		}, [2]int{0, 5}, [2]int{}, 0},
+		"no batch is answered": {func(t int) drainState {
+			return drainState{uplink: "up", state: status.StateDraining, failed: last(t, 30, 30), bytes: small}
+		}, [2]int{30, 60}, [2]int{}, 0},
+		"no batch is answered, and each attempt ends with a new connection": {func(t int) drainState {
+			m := drainState{uplink: "up", state: status.StateDraining, since: last(t, 35, 35), failed: last(t, 30, 35), bytes: small}
+			if t%35 >= 30 {
+				m.uplink, m.since = "down", m.failed
+			}
+			return m
+		}, [2]int{30, 60}, [2]int{30, 60}, 0},
+		"no answer before the first batch": {func(t int) drainState {
+			return drainState{uplink: "up", state: status.StateConnecting}
+		}, [2]int{30, 60}, [2]int{}, 0},
+		"a large batch on a slow uplink, after a timeout": {func(t int) drainState {
+			m := drainState{uplink: "up", state: status.StateDraining, position: int64(t / 150), bytes: large}
+			if t < 150 {
+				m.failed = last(t, 30, never)
+			}
+			return m
+		}, [2]int{}, [2]int{}, 0},
+		"slow progress with failures": {func(t int) drainState {
+			return drainState{uplink: "up", state: status.StateRetrying, position: int64(t / 25), failed: last(t, 1, 5), bytes: large}
+		}, [2]int{}, [2]int{}, 0},
+		"an outage": {func(t int) drainState {
+			switch {
+			case t < 10:
+				return drainState{uplink: "connecting", state: status.StateConnecting, failed: 1}
+			case t < 500:
+				return drainState{uplink: "down", since: 10, state: status.StateConnecting, failed: 1}
+			case t < 520:
+				return drainState{uplink: "up", since: 500, state: status.StateDraining, failed: 1}
+			}
+			return drainState{uplink: "up", since: 500, state: status.StateDraining, position: int64(t)}
+		}, [2]int{}, [2]int{10, 15}, 505},
+		"an outage without refused connections": {func(t int) drainState {
+			switch {
+			case t < 30:
+				return drainState{uplink: "up", state: status.StateDraining}
+			case t < 70:
+				return drainState{uplink: "connecting", since: 30, state: status.StateConnecting, failed: 30}
+			}
+			return drainState{uplink: "down", since: 70, state: status.StateConnecting, failed: 30}
+		}, [2]int{}, [2]int{30, 60}, 0},
+		"the uplink never answers": {func(t int) drainState {
+			return drainState{uplink: "connecting", state: status.StateConnecting}
+		}, [2]int{}, [2]int{15, 60}, 0},
+		"split after the first failure": {func(t int) drainState {
+			if t < 31 {
+				return drainState{uplink: "up", state: status.StateDraining, failed: last(t, 30, 30), bytes: large}
+			}
+			return drainState{uplink: "up", state: status.StateDraining, failed: last(t, 60, 30), bytes: large, split: true}
+		}, [2]int{30, 65}, [2]int{}, 0},
+		"40 s before the first batch": {func(t int) drainState {
+			if t < 41 {
+				return drainState{uplink: "up", state: status.StateConnecting}
+			}
+			return drainState{uplink: "up", state: status.StateDraining, position: int64(t)}
+		}, [2]int{}, [2]int{}, 0},
+		"paced": {func(t int) drainState {
+			return drainState{uplink: "up", state: status.StatePaced, failed: last(t, 1, 5)}
+		}, [2]int{}, [2]int{}, 0},
+		"paused": {func(t int) drainState {
+			return drainState{uplink: "up", state: status.StatePaused, failed: last(t, 1, 5)}
+		}, [2]int{}, [2]int{}, 0},
+		"waiting": {func(t int) drainState {
+			return drainState{uplink: "up", state: status.StateWaiting, failed: last(t, 1, 5)}
+		}, [2]int{}, [2]int{}, 0},
+		"the log was replaced by an older one": {func(t int) drainState {
+			return drainState{uplink: "up", state: status.StateStopped, position: 120, failed: last(t, 1, 10)}
+		}, [2]int{0, 5}, [2]int{}, 0},
+		"drained": {func(t int) drainState {
+			return drainState{uplink: "up", state: status.StateStopped, position: 100, failed: 1}
+		}, [2]int{}, [2]int{}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			begin := time.Unix(1e9, 0)
+			now := begin
+			j, h := Warner{}, Health{Now: func() time.Time { return now }}
+			first := map[api.Code]int{}
+			for second := 0; second < 600; second += 5 {
+				now = begin.Add(time.Duration(second) * time.Second)
+				j.Warn(&h, test.at(second).document(begin))
+				for _, a := range h.Active() {
+					if _, isKnown := first[a.Code]; !isKnown {
+						first[a.Code] = second
+					}
+					if test.ends > 0 && second >= test.ends {
+						t.Fatalf("after %d s %s is still active: %s", second, a.Code, a.Detail)
+					}
+				}
+			}
+			for code, want := range map[api.Code][2]int{api.DrainStopped: test.stopped, api.UplinkDown: test.down} {
+				at, hasBegun := first[code]
+				if hasBegun != (want[1] > 0) || hasBegun && (at < want[0] || at > want[1]) {
+					t.Errorf("%s: active %t, from second %d on; want it to begin within %v", code, hasBegun, at, want)
+				}
+			}
+		})
+	}
+}
+
+// The detail groups partitions by the reason.
+func TestDrainStoppedDetail(t *testing.T) {
+	flow := func(reason string) []status.FlowStatus {
+		return []status.FlowStatus{{To: -1, Lag: 1, State: status.StateStopped, Reason: reason}}
+	}
+	d := &api.Document{Uplink: status.Uplink{State: "up"}, Streams: []api.Stream{
+		{Name: "a", Partitions: []api.Partition{{PartitionStatus: status.PartitionStatus{Flows: flow("no topic a")}}, {Partition: 1, PartitionStatus: status.PartitionStatus{Flows: flow("no topic a")}}}},
+		{Name: "b", Partitions: []api.Partition{{PartitionStatus: status.PartitionStatus{Flows: flow("no right")}}}},
+	}}
+	var h Health
+	new(Warner).Warn(&h, d)
+	if got, want := h.Active()[0].Detail, "a/0, a/1: no topic a; b/0: no right"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// The detail names the configuration section of the uplink in use.
+func TestUplinkDownDetail(t *testing.T) {
+	for kind, want := range map[string]string{"kafka": "[uplink.kafka]: refused", "mqtt": "[uplink.mqtt]: refused"} {
+		var h Health
+		new(Warner).Warn(&h, &api.Document{Uplink: status.Uplink{State: "down", Kind: kind, LastError: "refused"}})
+		if a := h.Active()[0]; a.Detail != want || strings.Contains(a.Advice, "[uplink.kafka]") {
+			t.Errorf("got detail %q, advice %q; want detail %q", a.Detail, a.Advice, want)
+		}
+	}
+}
+
+// A gateway on standby warns only if no other one has had the bridge's connection for a while.
+func TestUplinkOnStandby(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var h Health
+		var w Warner
+		for i, step := range []struct {
+			other  string // its uplink
+			isDown bool
+		}{{"up", false}, {"up", false}, {"down", false}, {"standby", true}, {"up", false}} {
+			w.warnOfDrain(&h, &api.Document{Uplink: status.Uplink{State: status.UplinkStandby}, Site: &api.Site{Members: []api.Member{{State: api.MemberAlive, Meta: api.Meta{Uplink: step.other}}}}})
+			if got := slices.ContainsFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.UplinkDown }); got != step.isDown {
+				t.Errorf("step %d: %s is active: %t", i, api.UplinkDown, got)
+			}
+			time.Sleep(10 * time.Minute)
+		}
+	})
+}
+
+// The warning names other gateways whose drain has stopped.
+func TestDrainStoppedElsewhere(t *testing.T) {
+	d := &api.Document{Uplink: status.Uplink{State: "up"}, Site: &api.Site{Formed: true, Quorum: api.Quorum{HasQuorum: true}, Members: []api.Member{
+		{Name: "gateway-1", Self: true, State: api.MemberAlive, Meta: api.Meta{DrainStopped: true}},
+		{Name: "gateway-2", State: api.MemberAlive, Meta: api.Meta{DrainStopped: true}}, {Name: "gateway-3", State: api.MemberLeft, Meta: api.Meta{DrainStopped: true}}}}}
+	var h Health
+	j := new(Warner)
+	j.Warn(&h, d)
+	a := h.Active()
+	if len(a) != 1 || a[0].Code != api.DrainStopped || a[0].Detail != "at gateway-2" || a[0].About[0] != "gateway-2" {
+		t.Errorf("got %+v, want DRAIN_STOPPED with gateway-2", a)
+	}
+	if j.Stopped() {
+		t.Error("Stopped is true, but only another gateway's drain has stopped")
+	}
+}
+
+func TestTopicsCreatedDetail(t *testing.T) {
+	var h Health
+	new(Warner).Warn(&h, &api.Document{Uplink: status.Uplink{State: "up", Created: []string{"alarms", "mqtt"}}})
+	if a := h.Active(); len(a) != 1 || a[0].Code != api.TopicsCreated || a[0].Detail != "alarms, mqtt did not exist" {
+		t.Errorf("got %+v, want TOPICS_CREATED with both topics", a)
+	}
+}
+
+func TestDrainWarnings(t *testing.T) {
+	for name, test := range map[string]struct {
+		change func(d *api.Document)
+		want   []api.Code
+	}{
+		"no fault":                     {func(*api.Document) {}, nil},
+		"paused":                       {func(d *api.Document) { d.Streams[0].Partitions[0].Paused = true }, []api.Code{api.DrainPaused}},
+		"budget spent":                 {func(d *api.Document) { d.Uplink.Pacing.BytesToday, d.Uplink.Pacing.Open = 1000, false }, []api.Code{api.BudgetSpent}},
+		"schedule closed":              {func(d *api.Document) { d.Uplink.Pacing.Open = false }, nil},
+		"schedule closed, old backlog": {func(d *api.Document) { d.Uplink.Pacing.Open, d.Streams[0].Backlog.OldestSeconds = false, 90_000 }, []api.Code{api.ScheduleClosed}},
+		"old backlog":                  {func(d *api.Document) { d.Streams[0].Backlog.OldestSeconds = 90_000 }, nil},
+		"no pacing":                    {func(d *api.Document) { d.Uplink.Pacing = nil }, nil},
+		"budget spent, no backlog": {func(d *api.Document) {
+			d.Uplink.Pacing.BytesToday, d.Streams[0].Backlog = 1000, api.Backlog{OldestSeconds: -1}
+		}, nil},
+	} {
+		var h Health
+		d := apitest.PacedDocument()
+		test.change(d)
+		var j Warner
+		j.Warn(&h, d)
+		if got := codes(&h); !slices.Equal(got, test.want) {
+			t.Errorf("%s: got %v, want %v", name, got, test.want)
+		}
+		j.Warn(&h, apitest.PacedDocument())
+		if left := h.Active(); len(left) > 0 {
+			t.Errorf("%s: got %v after the end of the fault, want no warning", name, left)
+		}
+	}
+}
+
+// The warning names the streams, the reasons, the newest record, and the retries under way. It ends
+// when the quarantine is empty.
+func TestQuarantineDetail(t *testing.T) {
+	a := &api.Quarantine{Records: 3601, Streams: map[string]int64{"mqtt": 3600, "alarms": 1}, Reason: "too large"}
+	d := &api.Document{Quarantine: a}
+	var h Health
+	var j Warner
+	detail := func(want string) {
+		t.Helper()
+		j.Warn(&h, d)
+		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.Quarantined })
+		if i < 0 && want != "" || i >= 0 && h.Active()[i].Detail != want {
+			t.Errorf("got %+v, want the detail %q", h.Active(), want)
+		}
+	}
+	const where = "1 record of alarms, 3,600 records of mqtt"
+	detail(where + "; the latest because of: too large")
+	a.Key = "plant/line-1"
+	a.Reasons = []api.Refusal{{Reason: "INVALID_RECORD", Records: 1}, {Reason: "MESSAGE_TOO_LARGE", Records: 3600}}
+	a.Retries = []api.Retry{{Partition: "mqtt/3", Records: 20, State: "draining"}, {Partition: "mqtt/4", Records: 1, State: "stopped", Error: "no right"}}
+	detail(where + `, 3,600 for MESSAGE_TOO_LARGE, 1 for INVALID_RECORD; the latest, of "plant/line-1", because of: too large` +
+		"; being sent again: 20 records of mqtt/3, 1 record of mqtt/4 (stopped: no right)")
+	d.Quarantine = &api.Quarantine{Problem: "no right"}
+	detail("the quarantine can't be opened: no right")
+	d.Quarantine = nil
+	detail("")
+	d.Site = &api.Site{Members: []api.Member{{Name: "gateway-1", Self: true, State: api.MemberAlive, Meta: api.Meta{HasQuarantine: true}},
+		{Name: "gateway-2", State: api.MemberAlive, Meta: api.Meta{HasQuarantine: true}}, {Name: "gateway-3", State: api.MemberDead, Meta: api.Meta{HasQuarantine: true}}}}
+	detail("at gateway-2")
+}

@@ -1,0 +1,49 @@
+package warn
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/incident"
+)
+
+// incidentTime is how long a warning lasts after its last incident, unless it has to be dismissed. The hints of the warnings state it.
+const incidentTime = 24 * time.Hour
+
+// warnOfIncidents sets and clears the warnings that follow from events: failed assertions, and the messages of package incident.
+func warnOfIncidents(h *Health, d *api.Document) {
+	recent := func(kind incident.Kind, within time.Duration) []string {
+		i := slices.IndexFunc(d.Incidents, func(x incident.Incident) bool { return x.Kind == kind })
+		if i < 0 || d.Incidents[i].Seconds >= within.Seconds() {
+			return nil
+		}
+		return []string{d.Incidents[i].String()}
+	}
+	update := func(code api.Code, texts []string) { h.Update(code, len(texts) > 0, "%s", human.Names(texts)) }
+
+	const unlimited = 1<<63 - 1
+	bugs := recent(incident.Panic, unlimited)
+	for _, v := range d.Violations {
+		bugs = append(bugs, fmt.Sprintf("%s (rule %q, %s)", v.First, v.Rule, human.Plural(v.Count, "time")))
+	}
+	update(api.AssertionFailed, bugs)
+
+	var withCopies, withoutCopies []string
+	switch {
+	case len(d.Storage.Lost) > 0: // RecordsLost says more, or has said so
+	case d.Site == nil:
+		withoutCopies = recent(incident.DiskDamage, unlimited)
+	case d.Site.Mended == 0: // otherwise RecordsMended does
+		withCopies = recent(incident.DiskDamage, incidentTime)
+	}
+	update(api.JournalIncomplete, withoutCopies)
+	update(api.DiskDamaged, withCopies)
+	update(api.LastCommitDiscarded, recent(incident.TornCommit, incidentTime))
+	update(api.DuplicateCheckFailed, recent(incident.Duplicates, unlimited))
+	update(api.StateLost, recent(incident.StateLost, incidentTime))
+	update(api.MessagesMissed, recent(incident.MessagesMissed, incidentTime))
+	update(api.TaskFailed, recent(incident.TaskFailed, incidentTime))
+}

@@ -1,0 +1,55 @@
+package warn
+
+import (
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/gossip/base/incident"
+)
+
+func incidentCodes(d *api.Document) (codes []api.Code, details string) {
+	h := &Health{Log: slog.New(slog.DiscardHandler)}
+	warnOfIncidents(h, d)
+	for _, w := range h.Active() {
+		codes, details = append(codes, w.Code), details+w.Detail
+	}
+	return codes, details
+}
+
+// A marked log message becomes a warning for a day, also if the log is switched off. Other messages don't.
+func TestIncidentsBecomeWarnings(t *testing.T) {
+	for _, c := range []struct {
+		kind incident.Kind
+		site *api.Site
+		want api.Code
+	}{
+		{incident.DiskDamage, nil, api.JournalIncomplete},
+		{incident.DiskDamage, &api.Site{}, api.DiskDamaged},
+		{incident.TornCommit, nil, api.LastCommitDiscarded},
+		{incident.Duplicates, nil, api.DuplicateCheckFailed},
+		{incident.StateLost, nil, api.StateLost},
+		{incident.MessagesMissed, nil, api.MessagesMissed},
+		{incident.TaskFailed, nil, api.TaskFailed},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var r incident.Recorder
+			log := r.Watch(slog.New(slog.DiscardHandler)).With("partition", "s/0")
+			log.Error("an ordinary error")
+			log.Warn("it failed", c.kind.Attr(), "client", "secret", "error", "EIO")
+			codes, details := incidentCodes(&api.Document{Site: c.site, Incidents: r.All()})
+			if !slices.Equal(codes, []api.Code{c.want}) || !strings.HasPrefix(details, "it failed; partition=s/0; error=EIO (1 time") {
+				t.Errorf("%s: got %v with %q, want %s with the message", c.kind, codes, details, c.want)
+			}
+			time.Sleep(incidentTime)
+			lasts := c.want == api.JournalIncomplete || c.want == api.DuplicateCheckFailed
+			if codes, _ := incidentCodes(&api.Document{Site: c.site, Incidents: r.All()}); (len(codes) > 0) != lasts {
+				t.Errorf("%s: got %v a day later, want a warning: %v", c.kind, codes, lasts)
+			}
+		})
+	}
+}

@@ -1,0 +1,97 @@
+package warn
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"cistern/agent/api"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+	"cistern/segstore/forward"
+)
+
+// lostTexts describes the losses of each partition that are not dismissed.
+func lostTexts(d *api.Document) (all []string) {
+	sums := map[string]*api.Loss{}
+	var names []string
+	for _, l := range d.Storage.Lost {
+		if l.Dismissed {
+			continue
+		}
+		name := fmt.Sprintf("of %s/%d", metadata.Origin(l.Stream), l.Partition)
+		if strings.HasPrefix(l.Stream, forward.ParkedPrefix) {
+			name = "parked for" + name[2:]
+		}
+		sum := sums[name]
+		if sum == nil {
+			names, sums[name] = append(names, name), &l
+			continue
+		}
+		sum.Records += l.Records
+		sum.First, sum.Last = min(sum.First, l.First), max(sum.Last, l.Last)
+		sum.Unknown, sum.Seconds = max(sum.Unknown, l.Unknown), min(sum.Seconds, l.Seconds)
+	}
+	for _, name := range names {
+		all = append(all, lossText(name, sums[name]))
+	}
+	return all
+}
+
+// lossText returns the number and offsets of lost records, and the time since they were found.
+func lossText(name string, l *api.Loss) string {
+	text := fmt.Sprintf("%s %s (offsets %d to %d", human.Plural(l.Records, "record"), name, l.First, l.Last)
+	switch {
+	case l.Records == 0:
+		text = fmt.Sprintf("up to %s %s (from offset %d on", human.Bytes(l.Unknown), name, l.First)
+	case l.Unknown > 0:
+		text += fmt.Sprintf(", and up to %s behind them", human.Bytes(l.Unknown))
+	case l.Records == 1:
+		text = fmt.Sprintf("1 record %s (offset %d", name, l.First)
+	}
+	return text + fmt.Sprintf("; found %s ago)", human.Seconds(l.Seconds))
+}
+
+// warnOfLost sets and clears the warnings about lost and dropped records.
+func warnOfLost(h *Health, d *api.Document) {
+	lost := lostTexts(d)
+	var dropped, givenUp []string
+	byOrigin := map[string]int64{}
+	for i := range d.Streams {
+		if s := &d.Streams[i]; s.NewlyDropped() > 0 {
+			byOrigin[cmp.Or(s.Origin, s.Name)] += s.NewlyDropped()
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(byOrigin)) {
+		dropped = append(dropped, human.Plural(byOrigin[name], "record")+" of "+name)
+	}
+	for _, l := range d.SiteLosses() {
+		records, atMost := "records", "any records"
+		if l.Records > 0 {
+			records = human.Plural(l.Records, "record")
+			atMost = "up to " + records
+		}
+		switch l.Cause {
+		case metadata.LossDamaged:
+			lost = append(lost, records+" on "+l.Gateway)
+		case metadata.LossDropped:
+			if len(byOrigin) == 0 { // replicas drop the same records, and the count here is more recent
+				dropped = append(dropped, records+" on "+l.Gateway)
+			}
+		case metadata.LossUncleanElection:
+			givenUp = append(givenUp, fmt.Sprintf("%s of %s that only %s had before an unclean election", atMost, l.Stream, l.Gateway))
+		case metadata.LossRecovered:
+			givenUp = append(givenUp, atMost+" that only the missing gateways had when the site was recovered at "+l.Gateway)
+		case metadata.LossRolledBack:
+			givenUp = append(givenUp, "any records that the site acknowledged without "+l.Gateway+" before it was restored from older images")
+		default:
+			givenUp = append(givenUp, atMost+" that only the previous disk of "+l.Gateway+" had")
+		}
+	}
+	h.Update(api.DiskUnreadable, len(d.Storage.Unreadable) > 0, "%s", human.Names(d.Storage.Unreadable))
+	h.Update(api.RecordsLost, len(lost) > 0, "%s", human.Names(lost))
+	h.Update(api.RecordsDropped, len(dropped) > 0, "%s so far", human.Names(dropped))
+	h.Update(api.RecordsGivenUp, len(givenUp) > 0, "%s", human.Names(givenUp))
+}

@@ -1,0 +1,296 @@
+package warn
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/agent/health/digest"
+	"cistern/bridge/status"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+)
+
+// warnOfSite sets and clears the warnings about the site and this gateway's part in it.
+func warnOfSite(h *Health, d *api.Document) {
+	s := d.Site
+	self := s.Self()
+	warnOfRegistration(h, s)
+	behind := whyBehind(s)
+	h.Update(api.GatewayBehind, behind != "", "%s", behind)
+	h.Update(api.SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.Alive()), "gateway")+" in touch"))
+	noMajority := s.NoMajority()
+	h.Update(api.SiteNoQuorum, noMajority != "", "%s", noMajority)
+	dead := s.Dead()
+	h.Update(api.GatewayDead, len(dead) > 0, "%s", human.Names(dead))
+	h.Update(api.GatewayRemoved, s.Quorum.Removed, "")
+	h.Update(api.SiteKeyDiffers, len(s.OtherKey) > 0, "at %s", human.Names(s.OtherKey))
+	h.Update(api.MDNSFails, s.NoMDNS != "", "%s", s.NoMDNS)
+	h.Update(api.SiteConflict, s.Conflict != "", "%s", s.Conflict)
+	stranded := strandedTexts(d)
+	h.Update(api.RecordsStranded, len(stranded) > 0, "%s", human.Names(stranded))
+	h.Update(api.NameConflict, s.NameConflict != "", "%s", s.NameConflict)
+	h.Update(api.GatewayFenced, self != nil && self.Fenced, "")
+	h.Update(api.GatewayEvacuated, self != nil && self.Evacuated, "")
+	h.Update(api.ConfigDiffers, len(s.ConfigDiffs) > 0, "%s", human.Names(s.ConfigDiffs))
+	h.Update(api.NoOperators, s.NoOperators, "")
+	h.Update(api.UsersIgnored, len(s.UsersIgnored) > 0, "%s", human.Names(s.UsersIgnored))
+	h.Update(api.UsersUnsigned, len(s.UsersUnsigned) > 0, "%s", human.Names(s.UsersUnsigned))
+	warnOfLinks(h, s, d.Gateway.Name)
+	warnOfAddress(h, s.Address)
+	warnOfParked(h, d)
+	warnOfReplicas(h, d)
+	orphans := digest.UnreplicatedOrphans(d)
+	h.Update(api.OrphansUnreplicated, len(orphans) > 0, "%s", human.Names(orphans))
+	h.Update(api.MendingWaits, len(s.Mending) > 0, "%s", human.Names(mendingTexts(s)))
+	h.Update(api.RecordsMended, s.Mended > 0, "%s since the start", human.Plural(s.Mended, "record"))
+}
+
+// vacantAfter is how long the site's address may have no holder. A move takes less time, also after a start.
+const vacantAfter = 5 * time.Second
+
+// warnOfAddress sets and clears the warnings about the site's address. a is nil if the site has none.
+func warnOfAddress(h *Health, a *api.VirtualIP) {
+	a = cmp.Or(a, &api.VirtualIP{})
+	h.Update(api.AddressVacant, a.VacantSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway tries to take it"))
+	h.Update(api.AddressConflict, a.Conflict != "", "%s answers for %s, which %s holds", a.Conflict, a.Address, a.Holder)
+	h.Update(api.AddressUnusable, a.Unusable != "", "%s", a.Unusable)
+}
+
+// unconfirmedAfter is how long a message may wait for its confirmation. A partition gets another leader in less time.
+const unconfirmedAfter = 10 * time.Second
+
+// warnOfParked sets and clears the warnings about records that wait on this gateway for the leader of their
+// partition: those on flash, which are confirmed, and those in memory, which are not.
+func warnOfParked(h *Health, d *api.Document) {
+	var parked, unconfirmed []string
+	for _, s := range d.Streams {
+		p := s.Parked
+		switch {
+		case p == nil:
+		case p.Records > 0:
+			parked = append(parked, parkedText(p, s.Name, p.Records))
+		case p.Held > 0 && p.OldestSeconds >= unconfirmedAfter.Seconds():
+			unconfirmed = append(unconfirmed, parkedText(p, s.Name, p.Held))
+		}
+	}
+	h.Update(api.RecordsParked, len(parked) > 0, "%s", strings.Join(parked, "; "))
+	h.Update(api.MessagesUnconfirmed, len(unconfirmed) > 0, "%s", strings.Join(unconfirmed, "; "))
+}
+
+// strandedTexts lists the orphaned streams that the site has not adopted, if this gateway has no uplink. No other one
+// can drain them.
+func strandedTexts(d *api.Document) (all []string) {
+	for _, s := range d.Streams {
+		if metadata.IsOfGateway(s.Name) && s.Origin != "" && d.Uplink.State == status.UplinkNone {
+			all = append(all, fmt.Sprintf("%s of %s, kept as %s", human.Plural(s.Backlog.Records, "record"), s.Origin, s.Name))
+		}
+	}
+	return all
+}
+
+// warnOfPartitions sets and clears the warnings about leaders and stopped replicas.
+func warnOfPartitions(h *Health, d *api.Document) {
+	var leaderless, starved, stopped []string
+	if d.Site.ReplicaError != "" {
+		stopped = append(stopped, d.Site.ReplicaError)
+	}
+	for s, p := range d.Partitions() {
+		if d.Site.Quorum.Removed { // its metadata is out of date
+			break
+		}
+		name := s.ID(p).String()
+		if p.Stopped != "" {
+			stopped = append(stopped, name+": "+p.Stopped)
+		}
+		if s := p.Starved; s != nil {
+			starved = append(starved, fmt.Sprintf("%s offsets %d to %d", name, s.First, s.Last))
+		}
+		if p.Leader == "" && p.Awaits != "" {
+			name += " waits for " + p.Awaits
+		}
+		if p.Leader == "" {
+			leaderless = append(leaderless, name)
+		}
+	}
+	h.Update(api.ReplicaStopped, len(stopped) > 0, "%s", human.Names(stopped))
+	h.Update(api.ReplicaStarved, len(starved) > 0, "%s", human.Names(starved))
+	h.Update(api.PartitionLeaderless, len(leaderless) > 0, "%s", human.Names(leaderless))
+}
+
+// warnOfReplicas sets and clears the warning about replicas that are out of sync.
+func warnOfReplicas(h *Health, d *api.Document) {
+	var texts, gateways []string
+	for i := range d.Site.Members {
+		m := &d.Site.Members[i]
+		if text := outOfSync(d, m, h.now()); text != "" && !d.Site.Quorum.Removed {
+			texts, gateways = append(texts, text), append(gateways, m.Name)
+		}
+	}
+	h.Update(api.UnderReplicated, len(texts) > 0, "%s", strings.Join(texts, "; "))
+	h.SetSubject(api.UnderReplicated, api.Subject{About: gateways})
+}
+
+// outOfSync returns the number of a gateway's replicas that are out of sync, and what becomes of them. It returns "" without any.
+func outOfSync(d *api.Document, m *api.Member, now time.Time) string {
+	replicas, hasSpare, why := 0, false, ""
+	for _, p := range d.Partitions() {
+		if !p.UnderReplicated || !slices.Contains(p.Replicas, m.Name) || slices.Contains(p.ISR, m.Name) {
+			continue
+		}
+		replicas++
+		why = cmp.Or(why, p.FetchError)
+		hasSpare = hasSpare || slices.ContainsFunc(d.Site.Members, func(o api.Member) bool {
+			return o.State == api.MemberAlive && o.ID != 0 && !slices.Contains(p.Replicas, o.Name)
+		})
+	}
+	text := fmt.Sprintf("%s on %s", human.Count(replicas), m.Name)
+	switch left := d.Site.ReplaceSeconds - now.Sub(m.Since).Seconds(); {
+	case replicas == 0:
+		return ""
+	case m.Self && why != "":
+		return text + " (" + why + ")"
+	case m.IsPresent():
+		return text
+	case hasSpare && left > 0:
+		return text + ", which other gateways take over in " + human.Seconds(left)
+	}
+	return text + ", until it is back or replaced"
+}
+
+// whyBehind returns the reason why this gateway's metadata of the site is out of date, and the
+// cure. It returns "" if it is up to date.
+func whyBehind(s *api.Site) string {
+	self := s.Self()
+	switch {
+	case s.Behind != "":
+		return "the other gateways have a newer version, install it here: " + s.Behind
+	case s.Failure != "":
+		return "the metadata can't be written, make room on the card or replace it: " + s.Failure
+	case s.HasNoQuorum() && s.IsMajorityInTouch() && self != nil:
+		return fmt.Sprintf("%s are in touch by gossip, but not by TCP: allow TCP to %s and back, and check advertise in [site]", human.Names(s.Alive()), self.Address)
+	}
+	return ""
+}
+
+// warnOfRegistration sets and clears the warning about gateways that are not registered.
+func warnOfRegistration(h *Health, s *api.Site) {
+	var own, others []string
+	switch {
+	case !s.Formed: // SiteForming has the reason
+	case s.WaitsFor != "":
+		own = []string{s.WaitsFor}
+	case !s.Quorum.Removed:
+		others = s.OthersAlive(func(m *api.Member) bool { return m.ID == 0 })
+	}
+	warnOfOthers(h, api.GatewayUnregistered, own, others)
+}
+
+// slowCards describes the cards that need seconds for a flush, with the partitions that this slows down. On a site it also
+// returns their gateways.
+func slowCards(d *api.Document) (all, gateways []string) {
+	if d.Site == nil {
+		if d.Storage.FlushSeconds >= 1 {
+			all = append(all, fmt.Sprintf("%.0f s", d.Storage.FlushSeconds))
+		}
+		return all, nil
+	}
+	for _, m := range d.Site.Members {
+		if m.State != api.MemberAlive || m.FlushSeconds == 0 {
+			continue
+		}
+		one := fmt.Sprintf("the card of %s needs %d s for a flush", m.Name, m.FlushSeconds)
+		leads := human.Plural(m.Leads, "partition")
+		if m.QuorumLeader {
+			leads = "the quorum and " + leads
+		}
+		if m.QuorumLeader || m.Leads > 0 {
+			one += ", and it leads " + leads
+		}
+		all, gateways = append(all, one), append(gateways, m.Name)
+	}
+	return all, gateways
+}
+
+// roundTripMax is the longest round trip between gateways with which a site works well, and some margin: see
+// docs/limits.md.
+const roundTripMax = 600 * time.Millisecond
+
+// warnOfLinks sets and clears the warnings about the network between gateways that are alive.
+func warnOfLinks(h *Health, s *api.Site, self string) {
+	var broken, small, noUDP, slow []string
+	for _, m := range s.Members {
+		if !m.IsPresent() {
+			continue
+		}
+		if m.UDPBlocked {
+			noUDP = append(noUDP, fmt.Sprintf("%s and %s", self, m.Name))
+		}
+		if m.RoundTripSeconds > roundTripMax.Seconds() {
+			slow = append(slow, fmt.Sprintf("the round trip from %s to %s takes %.1f s", self, m.Name, m.RoundTripSeconds))
+		}
+		for _, to := range s.Members {
+			isBroken, losesLarge := slices.Contains(m.Unreached.List(), to.Name), slices.Contains(m.LosesLarge.List(), to.Name)
+			link := fmt.Sprintf("from %s to %s (%s)", m.Name, to.Name, to.Address)
+			switch {
+			case !to.IsPresent():
+			case isBroken && losesLarge:
+				broken = append(broken, link+": large packets vanish")
+			case isBroken:
+				broken = append(broken, link)
+			case losesLarge:
+				small = append(small, link)
+			}
+		}
+	}
+	h.Update(api.LinkBroken, len(broken) > 0, "%s", human.Names(broken))
+	h.Update(api.LargePacketsLost, len(small) > 0, "%s", human.Names(small))
+	h.Update(api.UDPBlocked, len(noUDP) > 0, "between %s", human.Names(noUDP))
+	h.Update(api.LinkSlow, len(slow) > 0, "%s", human.Names(slow))
+}
+
+// mendingTexts describes each range in Mending, with its cure.
+func mendingTexts(s *api.Site) (all []string) {
+	for _, m := range s.Mending {
+		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, cure(&m, s)))
+	}
+	return all
+}
+
+// cure returns the steps that bring the records back. If no other gateway can help, the cause is
+// this gateway's flash.
+func cure(m *api.Mending, s *api.Site) string {
+	var all, away, alive []string
+	for _, name := range m.Awaits {
+		if member := s.Member(name); member != nil && member.State == api.MemberAlive {
+			alive = append(alive, name)
+		} else {
+			away = append(away, name)
+		}
+	}
+	if len(away) > 0 {
+		all = append(all, "bring "+strings.Join(away, " or ")+" back; `cistern site remove NAME` if one is gone for good")
+	}
+	if len(alive) > 0 {
+		all = append(all, "waiting for "+strings.Join(alive, " or ")+", which is up but has not sent them ("+m.Reason+")")
+	}
+	if len(m.Unproven) > 0 {
+		all = append(all, "let "+strings.Join(m.Unproven, " or ")+" lead (`cistern site evacuate` with this gateway's name): this gateway can't prove that their records are the same")
+	}
+	if len(all) == 0 {
+		return m.Reason + ": replace the card, or make room"
+	}
+	return strings.Join(all, "; ")
+}
+
+// parkedText returns a number of records of a stream, with the reason why they wait.
+func parkedText(p *api.Parked, stream string, records int64) string {
+	text := human.Plural(records, "record") + " of " + stream
+	if p.Reason != "" {
+		text += ": " + p.Reason
+	}
+	return text
+}

@@ -1,0 +1,91 @@
+package warn
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/status"
+	"cistern/gossip/base/human"
+)
+
+// warnOfTimes warns about topics that change or delete old records. An age limit that a long outage would exceed is reported at
+// once, any limit when the oldest undrained record has reached half of it.
+func warnOfTimes(h *Health, d *api.Document) {
+	var short, near human.Groups
+	for s, p := range d.Partitions() {
+		t := &p.Times
+		oldest := time.Duration(p.Backlog.OldestSeconds * float64(time.Second))
+		switch topic := topicOf(p.Target); {
+		case t.AgeMax > 0 && oldest >= t.AgeMax/2:
+			near.Add(fmt.Sprintf("%s/%d, oldest %s", s.Name, p.Partition, human.Age(oldest)), limitText(topic, t, &d.Uplink))
+		case kafkasink.EndangersTimestamps(*t):
+			short.Add(s.Name, limitText(topic, t, &d.Uplink))
+		}
+	}
+	for code, of := range map[api.Code]*human.Groups{api.TimeLimitNear: &near, api.TimesNotKept: &short} {
+		text := limitTexts(of)
+		h.Update(code, text != "", "%s", text)
+	}
+	warnOfRetimed(h, &d.Retimed)
+}
+
+// warnOfRetimed warns about records that have lost their timestamps.
+func warnOfRetimed(h *Health, r *status.Retimed) {
+	var all []string
+	unlisted := r.Records
+	for _, stream := range slices.Sorted(maps.Keys(r.Streams)) {
+		all = append(all, human.Plural(r.Streams[stream], "record")+" of "+stream)
+		unlisted -= r.Streams[stream]
+	}
+	if unlisted > 0 {
+		all = append(all, human.Plural(unlisted, "record")+" of other streams")
+	}
+	h.Update(api.TimestampsReplaced, r.Records > 0, "%s", human.Names(all))
+}
+
+// clockErrorMin is the difference from the centre's clock from which on there is a warning.
+const clockErrorMin = 2 * time.Minute
+
+// warnOfClock warns about a clock that differs from that of the centre.
+func warnOfClock(h *Health, u *status.Uplink) {
+	ahead, side := time.Duration(u.ClockAheadSeconds)*time.Second, "ahead of"
+	if ahead < 0 {
+		side = "behind"
+	}
+	h.Update(api.ClockWrong, ahead.Abs() >= clockErrorMin, "this gateway's clock is about %s %s the centre's", human.Age(ahead.Abs().Round(time.Minute)), side)
+}
+
+// limitTexts joins the texts about topics, each with its streams or partitions.
+func limitTexts(of *human.Groups) string {
+	var all []string
+	for text, names := range of.All() {
+		all = append(all, fmt.Sprintf("%s (%s)", text, human.Names(names)))
+	}
+	return strings.Join(all[:min(len(all), human.MaxNames)], "; ")
+}
+
+// topicOf returns the topic in a drain target like plant/7.
+func topicOf(target string) string {
+	if i := strings.LastIndexByte(target, '/'); i >= 0 {
+		return target[:i]
+	}
+	return target
+}
+
+// limitText describes how a topic treats old records, and the command that changes it.
+func limitText(topic string, t *status.Times, u *status.Uplink) string {
+	var server string
+	if len(u.Brokers) > 0 {
+		server = u.Brokers[0]
+	}
+	fault, fix := kafkasink.ExplainTimes(topic, *t, server)
+	if fix == "" {
+		return fault
+	}
+	return fault + ": " + fix
+}

@@ -1,0 +1,64 @@
+package warn
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/bridge/status"
+)
+
+// A short age limit of a topic causes a note at once, any limit a warning when a waiting record has
+// reached half of it.
+func TestTimeLimits(t *testing.T) {
+	const day = 24 * time.Hour
+	for name, test := range map[string]struct {
+		times  status.Times
+		oldest time.Duration
+		code   api.Code // "" for no warning
+		detail []string
+	}{
+		"no limit":                         {status.Times{}, 300 * day, "", nil},
+		"Kafka's defaults, no backlog":     {status.Times{AgeMax: 7 * day, Setting: "retention.ms"}, 0, api.TimesNotKept, []string{"retention.ms=-1`"}},
+		"a long limit":                     {status.Times{AgeMax: 90 * day, Setting: "retention.ms"}, 3 * day, "", nil},
+		"unreadable settings":              {status.Times{AgeMax: 7 * day}, 0, api.TimesNotKept, []string{"can't be read", "DescribeConfigs"}},
+		"unreadable settings, an outage":   {status.Times{AgeMax: 7 * day}, 4 * day, api.TimeLimitNear, nil},
+		"Kafka's defaults, a short outage": {status.Times{AgeMax: 7 * day, Setting: "retention.ms"}, 3 * day, api.TimesNotKept, nil},
+		"Kafka's defaults, a long outage": {status.Times{AgeMax: 7 * day, Setting: "retention.ms"}, 4 * day, api.TimeLimitNear,
+			[]string{`topic "plant" deletes records that are older than 7d`, "mqtt/3, oldest 4d", "--entity-name plant --add-config retention.ms="}},
+		"a short limit": {status.Times{AgeMax: day, Setting: "message.timestamp.before.max.ms"}, 0, api.TimesNotKept,
+			[]string{`topic "plant" takes no records older than 1d`, "`kafka-configs.sh --bootstrap-server kafka1:9092 --alter", "message.timestamp.before.max.ms=9223372036854775807`"}},
+		"a short limit, and an outage": {status.Times{AgeMax: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.TimeLimitNear, nil},
+		"timestamps are replaced": {status.Times{Replaced: true, Setting: "message.timestamp.type"}, 0, api.TimesNotKept,
+			[]string{`topic "plant" replaces the timestamp of each record by the time of its arrival`, "message.timestamp.type=CreateTime"}},
+		"settings not known yet":            {status.Times{Replaced: true}, 0, "", nil},
+		"a limit of another kind of centre": {status.Times{AgeMax: day, Setting: "max_age"}, 0, api.TimesNotKept, []string{`topic "plant" takes no records older than 1d0h (mqtt)`}},
+	} {
+		p := api.Partition{Partition: 3, Backlog: api.Backlog{OldestSeconds: test.oldest.Seconds()}}
+		p.Target, p.Times = "plant/7", test.times
+		var h Health
+		warnOfTimes(&h, &api.Document{Uplink: status.Uplink{Brokers: []string{"kafka1:9092"}}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}})
+		active := h.Active()
+		if test.code == "" && len(active) > 0 || test.code != "" && (len(active) != 1 || active[0].Code != test.code) {
+			t.Errorf("%s: got %+v, want %q", name, active, test.code)
+			continue
+		}
+		for _, want := range test.detail {
+			if !strings.Contains(active[0].Detail, want) {
+				t.Errorf("%s: got detail %q, want %q in it", name, active[0].Detail, want)
+			}
+		}
+	}
+}
+
+func TestClockWarning(t *testing.T) {
+	for seconds, want := range map[int64]string{0: "", 30: "", 7199: "about 2h0m ahead of", -600: "about 10m behind"} {
+		h := new(Health)
+		warnOfClock(h, &status.Uplink{ClockAheadSeconds: seconds})
+		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(api.ClockWrong)) != (want != "") || !strings.Contains(got, want) {
+			t.Errorf("%d s: got %s, want %q", seconds, got, want)
+		}
+	}
+}

@@ -1,0 +1,31 @@
+package warn
+
+import (
+	"fmt"
+
+	"cistern/agent/api"
+	"cistern/bridge/drain"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+)
+
+var doubtTexts = map[drain.Doubt]string{
+	drain.DoubtUnknown:   "sent again, since the gateway could not find out whether upstream had them",
+	drain.DoubtOrphaned:  "the end of an orphaned log",
+	drain.DoubtParked:    "parked when the gateway changed its site or name",
+	drain.DoubtResent:    "sent again behind newer ones, since upstream had lost them",
+	drain.DoubtRecreated: "sent while the topic was deleted and recreated",
+}
+
+// warnOfUnproven sets and clears the warning about records that were sent without proof.
+func warnOfUnproven(h *Health, d *api.Document) {
+	var all []string
+	for _, u := range d.Unproven.Ranges {
+		all = append(all, fmt.Sprintf("%s of %s/%d (offsets %d to %d: %s)",
+			human.Plural(u.Records(), "record"), metadata.Origin(u.Stream), u.Partition, u.First, u.Last, doubtTexts[u.Doubt]))
+	}
+	if d.Unproven.Unlisted > 0 {
+		all = append(all, human.Plural(d.Unproven.Unlisted, "earlier record"))
+	}
+	h.Update(api.PossibleDuplicates, len(all) > 0, "up to %s", human.Names(all))
+}

@@ -1,0 +1,114 @@
+package warn
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/agent/config/configdata"
+	"cistern/bridge/status"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+)
+
+// Warner sets and clears the warnings that follow from a Document. It remembers earlier documents,
+// since some warnings need to know how long a state has lasted. The zero value is ready. It allows
+// concurrent calls.
+type Warner struct {
+	drainStopped atomic.Bool // result of Stopped
+
+	mu     sync.Mutex
+	stalls map[string]stall               // drain flows without progress, by partition and position
+	stuck  map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
+
+	unbridgedSince time.Time // since when this gateway is on standby, and no other one is connected
+}
+
+// Warn sets and clears the warnings for d.
+func (w *Warner) Warn(h *Health, d *api.Document) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.warnOfDrain(h, d)
+	warnOfLost(h, d)
+	warnOfUnproven(h, d)
+	warnOfIncidents(h, d)
+	h.Update(api.AuditIncomplete, d.AuditError != "", "%s", d.AuditError)
+	h.Update(api.PartitionUnopened, d.OpenError != "", "%s", d.OpenError)
+	slow, gateways := slowCards(d)
+	h.Update(api.CardSlow, len(slow) > 0, "%s", human.Names(slow))
+	h.SetSubject(api.CardSlow, api.Subject{About: gateways})
+	if d.Site != nil {
+		warnOfSite(h, d)
+		warnOfPartitions(h, d)
+	}
+}
+
+// OfSettings sets and clears the warnings about the site's settings. s may be nil.
+func OfSettings(h *Health, s *api.SettingsState) {
+	s = cmp.Or(s, new(api.SettingsState))
+	r := cmp.Or(s.Refused, new(configdata.Refusal))
+	h.Update(api.SettingsRefused, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(api.SettingsTakenBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(api.SettingsInherited, s.IsInherited, "revision %d", s.Revision)
+	h.Update(api.OptionsIgnored, len(s.Ignored) > 0, "%s", human.Names(s.Ignored))
+	h.Update(api.SettingsOnTrial, s.Trial, "revision %d", s.Revision)
+}
+
+// Times of the warnings about the downlink, in seconds.
+const (
+	commandsFailingAfter = 20 // a change of leaders, here or upstream, takes less
+	commandsFailedFor    = 3600
+	commandsMissingFor   = 24 * 3600
+)
+
+// OfDownlink sets and clears the warnings about commands from upstream.
+func OfDownlink(h *Health, d *api.Document) {
+	s := cmp.Or(d.Downlink, new(status.Downlink))
+	warnOfEvent := func(code api.Code, e *status.Event, seconds float64, prefix string) {
+		e = cmp.Or(e, new(status.Event))
+		h.Update(code, e.Text != "" && e.AgeSeconds < seconds, "%s%s", prefix, e.Text)
+	}
+	h.Update(api.CommandsNotRead, s.FailingSeconds >= commandsFailingAfter && d.Uplink.State == status.UplinkUp, "%s", s.Error)
+	h.Update(api.CommandsStalled, s.StalledSeconds >= commandsFailingAfter, "%s", s.Stalled)
+	h.Update(api.CommandsAwaitTime, s.AwaitsTime, "the clock is %s, and neither Kafka nor another gateway has reported the time", d.Gateway.Clock)
+	h.Update(api.CommandsShared, s.HasNamesake, "a gateway that is not part of this site reads the commands for %q too", d.Gateway.Site)
+	warnOfEvent(api.CommandsMissing, s.LastGap, commandsMissingFor, "")
+	warnOfEvent(api.CommandsHeldBack, s.LastHeldBack, commandsMissingFor, "")
+	warnOfEvent(api.CommandsRejected, s.LastRejection, commandsFailedFor, human.Plural(s.Rejected, "command")+" so far; the last one, to ")
+	warnOfEvent(api.CommandsUndelivered, s.LastFailure, commandsFailedFor, fmt.Sprintf("%s expired and %s unknown so far; the last one, to ", human.Count(s.Expired), human.Count(s.Unknown)))
+}
+
+// OfUpdate sets and clears the warnings about the last update.
+func OfUpdate(h *Health, last api.UpgradeAttempt) {
+	h.Update(api.UpdateOnTrial, last.Result == api.UpgradeTrying, "version %s", last.Version)
+	h.Update(api.UpdateRolledBack, last.Result == api.UpgradeRolledBack, "version %s: %s", last.Version, last.Why)
+}
+
+// warnOfQuarantine sets and clears the warning about quarantined records.
+func warnOfQuarantine(h *Health, d *api.Document) {
+	var all []string
+	q := cmp.Or(d.Quarantine, &api.Quarantine{})
+	if q.Records > 0 {
+		all = append(all, q.String())
+	}
+	if q.Problem != "" {
+		all = append(all, "the quarantine can't be opened: "+q.Problem)
+	}
+	warnOfOthers(h, api.Quarantined, all, d.Site.GatewaysWithQuarantine())
+}
+
+// warnOfOthers sets and clears a warning that all gateways of a site have if one has it. own has the details of this gateway.
+// Without any, the warning is about the other gateways that have it.
+func warnOfOthers(h *Health, code api.Code, own, others []string) {
+	if len(own) > 0 {
+		h.Set(code, "%s", strings.Join(own, "; "))
+		others = nil
+	} else {
+		h.Update(code, len(others) > 0, "at %s", human.Names(others))
+	}
+	h.SetSubject(code, api.Subject{About: others})
+}
