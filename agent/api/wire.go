@@ -1,7 +1,6 @@
 package api
 
 import (
-	_ "net/http/pprof" // on http.DefaultServeMux, which nothing else uses
 	"time"
 )
 

@@ -8,7 +8,7 @@
 // # Trial
 //
 // Every gateway runs a proposed document on trial: one gateway after the other, each when the one before is back in its
-// site ([MayStart]). The operator's command confirms the document when all gateways run it and the site passes
+// site (configdata.Site.MayStart). The operator's command confirms the document when all gateways run it and the site passes
 // trial.HealthCheck. A gateway returns to its former settings by itself if
 //
 //   - the document is not confirmed within the trial's time, measured by the monotonic clock;
