@@ -87,21 +87,7 @@ import (
 
 // ---- States and timing ----
 //
-// The state is only reported. What a flow does next depends on the error that ends its attempt.
-
-// States of a partition's drain.
-const (
-	StateOff        = "off"        // not running
-	StateConnecting = "connecting" // waits for uplink, topic, position
-	StateDraining   = "draining"
-	StateIdle       = "idle"     // everything is at the centre
-	StateRetrying   = "retrying" // after the failure in Reason
-	StateStopped    = "stopped"  // needs an operator, for the cause in Reason
-	StatePaced      = "paced"    // waits at the limiter: rate, hours, daily budget
-	StateWaiting    = "waiting"  // for an older flow, or for the other gateway in Reason
-	StatePaused     = "paused"   // see Drainer.Pause
-	StateMending    = "mending"  // flash lost the next records, and another replica may have them
-)
+// The states are the State constants of package status. The state is only reported. What a flow does next depends on the error that ends its attempt.
 
 var (
 	// errDrained ends a range: all of it is at the centre.
@@ -1096,8 +1082,8 @@ func (a *attempt) verifyStored(f flight, failure error) error {
 // pieces. A record that is refused alone is quarantined.
 func (a *attempt) handleRefusal(f flight, failure error) error {
 	e, _ := errors.AsType[*Error](failure)
-	piece := Range{f.first(), f.next()}
-	suspects := Range{max(e.Records.From, piece.From), min(e.Records.To, piece.To)}
+	piece := Range{From: f.first(), To: f.next()}
+	suspects := Range{From: max(e.Records.From, piece.From), To: min(e.Records.To, piece.To)}
 	isNamed := suspects.From < suspects.To && e.Reason != invalidTimestamp // these get another time in a smaller piece
 	if err := a.learnLimit(&f, e, isNamed); err != nil {
 		return err
@@ -1164,7 +1150,7 @@ func (a *attempt) countRefusal(records int64) {
 	a.refusedRun.records += records
 	a.refusedRun.hasPaused = false
 	if next := a.cursor.Position; a.refusedRun.records > records && next >= a.suspects.To {
-		a.suspects = Range{next, next + 1}
+		a.suspects = Range{From: next, To: next + 1}
 	}
 }
 

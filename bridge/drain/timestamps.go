@@ -51,7 +51,7 @@ type timeRejection struct {
 	reported   *TimeLimits   // Error.TimeLimits
 }
 
-func (t *Times) limits() TimeLimits { return TimeLimits{Age: t.AgeMax, Ahead: t.AheadMax} }
+func limitsOf(t Times) TimeLimits { return TimeLimits{Age: t.AgeMax, Ahead: t.AheadMax} }
 
 // kept returns the timestamps that records keep. now is upstream's time.
 func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
@@ -70,7 +70,7 @@ func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
 
 // dropOutdated forgets the limits if the topic's settings or upstream's time have changed. The caller holds l.mu.
 func (l *timeLimits) dropOutdated(traits *Traits) {
-	if l.settings != traits.Times.limits() || (l.clockAhead-traits.ClockAhead).Abs() >= clockTolerance {
+	if l.settings != limitsOf(traits.Times) || (l.clockAhead-traits.ClockAhead).Abs() >= clockTolerance {
 		l.learnedTimes = learnedTimes{}
 	}
 }
@@ -80,7 +80,7 @@ func (l *timeLimits) learn(r timeRejection, traits *Traits) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dropOutdated(traits)
-	l.at, l.settings, l.clockAhead = time.Now(), traits.Times.limits(), traits.ClockAhead
+	l.at, l.settings, l.clockAhead = time.Now(), limitsOf(traits.Times), traits.ClockAhead
 	switch known := traits.Times.AgeMax; {
 	case r.reported != nil:
 		l.Age, l.Ahead = r.withMargin(r.reported.Age), r.reported.Ahead
@@ -194,13 +194,6 @@ func (a *attempt) delayedRecords(f *flight) int64 {
 		return f.records()
 	}
 	return int64(f.stamps.Delayed)
-}
-
-// Retimed counts the records that have lost their timestamps upstream, since an operator last dismissed that.
-type Retimed struct {
-	Records int64 `json:"records" msgpack:"n"`
-	// Streams has the numbers of the first 20 streams that were affected.
-	Streams map[string]int64 `json:"streams" msgpack:"s"`
 }
 
 const (
