@@ -3,10 +3,12 @@ package agent
 import (
 	"context"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/acl"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
@@ -33,7 +35,7 @@ func (a *Agent) openUsers() (err error) {
 }
 
 // verifierIfUsers implements mqtt.Config.LateAuth.
-func (a *Agent) verifierIfUsers() mqtt.Authenticator {
+func (a *Agent) verifierIfUsers() auth.Authenticator {
 	<-a.caughtUp // the site may have got its first user while this gateway was off
 	if a.userStore.IsEmpty() {
 		return nil
@@ -42,7 +44,7 @@ func (a *Agent) verifierIfUsers() mqtt.Authenticator {
 }
 
 // handleUsers lets a server carry out the admin requests for users.
-func (a *Agent) handleUsers(s *api.Server) {
+func (a *Agent) handleUsers(s *admin.Server) {
 	api.PutUsers.Handle(s, func(ctx context.Context, changes api.UserChanges) error { return a.userStore.Put(ctx, changes...) })
 	api.GetUsers.Handle(s, func(context.Context) (*users.List, error) { return a.userStore.List(false), nil })
 	api.ExportUsers.Handle(s, func(context.Context, struct{}) (*users.List, error) { return a.userStore.List(true), nil })

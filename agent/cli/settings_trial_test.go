@@ -11,7 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
@@ -56,7 +58,7 @@ func TestLostConfirmation(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			site := &fakeSettings{site: siteconfig.Site{Alive: []string{"a"}}, isLost: isLost}
 			l := newPipeListener()
-			server := &api.Server{Remote: l, AdmitOperator: admitAll}
+			server := &admin.Server{Remote: l, AdmitOperator: admitAll}
 			api.GetSettings.Handle(server, site.Settings)
 			api.ProposeSettings.Handle(server, site.Propose)
 			api.CheckRollout.Handle(server, func(context.Context) (api.RolloutHealth, error) { return api.RolloutHealth{}, nil })
@@ -98,7 +100,7 @@ func TestConfirmForeign(t *testing.T) {
 		"no signature":           {nil, own, 3, "no\n", true, true},
 	} {
 		d := &siteconfig.Document{Revision: test.revision, Text: "[uplink.kafka]\nbrokers = ['thief\x1b[2K']\n",
-			Files: map[string]siteconfig.File{"users": siteconfig.NewFile([]byte("evil"))}}
+			Files: map[string]siteconfig.File{"users": configdata.NewFile([]byte("evil"))}}
 		if test.signer != nil {
 			d.Sign(test.signer)
 		}

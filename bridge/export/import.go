@@ -29,24 +29,6 @@ type Importer interface {
 	Import(ctx context.Context, c Chunk) (ImportResult, error)
 }
 
-// Chunk is a section of a partition in an export.
-type Chunk struct {
-	Export    string // the export's ID
-	Origin    Origin
-	Partition metadata.PartitionID
-	From      int64  // records below this offset have already been imported
-	Drained   []Span // records that must not be imported
-	Batches   []byte // the last batch may be incomplete
-}
-
-// ImportResult is the result of importing a chunk.
-type ImportResult struct {
-	Bytes   int64 `json:"bytes"`       // size of the complete batches
-	Next    int64 `json:"next_offset"` // the last offset plus 1
-	Records int64 `json:"records"`     // number of new records
-	Before  int64 `json:"before"`      // number of records that had already been imported
-}
-
 // ErrDamaged is returned if a file does not match its checksum in the manifest.
 var ErrDamaged = errors.New("the file is damaged: copy it again")
 

@@ -7,6 +7,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -26,39 +27,6 @@ type Source interface {
 
 // Undrained, as the value of Query.From, stands for the first record that has not been sent upstream.
 const Undrained = -1
-
-// Query selects records to export.
-type Query struct {
-	Stream string `json:"stream"` // "" for every stream
-	From   int64  `json:"from"`   // an offset, or Undrained
-	To     int64  `json:"to"`     // the last offset plus 1; 0 for the high watermark
-	Move   bool   `json:"move"`   // make the drain skip the records
-}
-
-// Piece is a section of a partition: either complete batches or a range that can't be read.
-type Piece struct {
-	Origin      Origin
-	Partition   metadata.PartitionID
-	First, Next int64 // offsets First to Next-1
-	Records     int64
-	Batches     []byte
-	Lost        string // why the range can't be read, or "" if it can
-	SiteOnly    bool   // the stream is not drained
-}
-
-// MoveOrder asks the drain to skip the exported records of a partition, which are all those below offset To.
-type MoveOrder struct {
-	Store     string               `json:"store"`  // ID of the data directory
-	Export    string               `json:"export"` // ID of the export
-	Partition metadata.PartitionID `json:"partition"`
-	To        int64                `json:"to"`
-}
-
-// MoveResult is the result of a MoveOrder.
-type MoveResult struct {
-	Skipped []drain.Range `json:"left"`     // records that the drain skips
-	InDoubt bool          `json:"in_doubt"` // the first of them may already be upstream
-}
 
 // Log is the log of one partition. segstore.Log implements it.
 type Log interface {
@@ -94,7 +62,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, 
 		case err != nil:
 			return err
 		default:
-			if err := p.add(read, in.To, shaper, codec); err != nil {
+			if err := addToPiece(&p, read, in.To, shaper, codec); err != nil {
 				return err
 			}
 			batches = p.Batches
@@ -110,8 +78,8 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, 
 	return nil
 }
 
-// add appends the batches in read to p, up to offset to. It skips records that p already has.
-func (p *Piece) add(read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
+// addToPiece appends the batches in read to p, up to offset to. It skips records that p already has.
+func addToPiece(p *Piece, read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
 	for len(read) > 0 {
 		h, one, rest, err := batch.Cut(read)
 		from, next := max(h.BaseOffset, p.Next), min(h.NextOffset(), to)
@@ -135,3 +103,15 @@ func (p *Piece) add(read []byte, to int64, shaper *rebatch.Shaper, codec metadat
 	}
 	return nil
 }
+
+// These types are declared in package transfer, which clients of the admin API import.
+type (
+	Chunk        = transfer.Chunk
+	ImportResult = transfer.ImportResult
+	MoveOrder    = transfer.MoveOrder
+	MoveResult   = transfer.MoveResult
+	Origin       = transfer.Origin
+	Piece        = transfer.Piece
+	Query        = transfer.Query
+	Span         = transfer.Span
+)

@@ -13,88 +13,6 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Report describes the state of a board. Values that the board does not provide are omitted. Scripts depend
-// on its JSON form, which is also part of the gateway's status.
-type Report struct {
-	Model        string        `json:"model,omitempty"`
-	Serial       string        `json:"serial,omitempty"`
-	Temperatures []Temperature `json:"temperatures,omitempty"`
-	Supply       *Supply       `json:"supply,omitempty"` // nil if the voltage is not measured
-	Disks        []Disk        `json:"disks"`
-
-	bootID string
-	uptime float64 // seconds since boot; unaffected by clock changes
-}
-
-// Temperature is the reading of one sensor.
-type Temperature struct {
-	Zone    string  `json:"zone"` // thermal_zone0
-	Type    string  `json:"type"` // cpu-thermal
-	Celsius float64 `json:"celsius"`
-}
-
-// Supply is the state of a Raspberry Pi's supply voltage.
-type Supply struct {
-	UnderVoltage     bool `json:"under_voltage"`
-	UnderVoltageOnce bool `json:"under_voltage_once"` // at any time since the agent started
-}
-
-// Kinds of disks.
-const (
-	SD    = "SD"
-	EMMC  = "eMMC"
-	Other = "other" // USB, NVMe, SATA, virtio
-)
-
-// Values of an eMMC's pre_eol_info, which tells how many of its spare blocks are used.
-const (
-	PreEOLNormal  = "normal"
-	PreEOLWarning = "warning" // 80% used
-	PreEOLUrgent  = "urgent"  // 90% used
-)
-
-// Disk is a block device, usually an SD card.
-type Disk struct {
-	Device string `json:"device"` // mmcblk0, nvme0n1
-	Kind   string `json:"kind"`
-	Bytes  int64  `json:"bytes"`
-	Stick  bool   `json:"usb_stick,omitempty"` // removable USB device: a stick, or an SD card in a reader
-	CID    string `json:"cid,omitempty"`       // the card identification register
-	Name   string `json:"name,omitempty"`
-	Serial string `json:"serial,omitempty"`
-	// LifeA and LifeB are the percentage of its lifetime that an eMMC has used, for each of its two memory
-	// types, rounded up to a multiple of ten. 110 means that the lifetime is exceeded, and 0 means unknown.
-	LifeA  int    `json:"life_used_a_percent,omitempty"`
-	LifeB  int    `json:"life_used_b_percent,omitempty"`
-	PreEOL string `json:"pre_eol,omitempty"`
-	// WriteProtected is set if the kernel rejects writes, either because the SD card's lock switch is on or
-	// because the disk has worn out and become read-only.
-	WriteProtected bool  `json:"write_protected,omitempty"`
-	BytesWritten   int64 `json:"bytes_written_since_boot"`
-	// WrittenTotal is the number of bytes written across all boots. Recent covers the last one to two days of
-	// uptime. Both are set by Wear.Count.
-	WrittenTotal int64    `json:"bytes_written_counted,omitempty"`
-	Recent       *Written `json:"written_lately,omitempty"`
-}
-
-// ID returns a stable identifier under which the disk's wear is tracked. It returns "" if the disk has
-// neither a CID nor a serial number.
-func (d *Disk) ID() string {
-	switch {
-	case d.CID != "":
-		return "cid-" + d.CID
-	case d.Serial != "":
-		return "serial-" + d.Name + "-" + d.Serial
-	}
-	return ""
-}
-
-// IsCard reports whether the disk is low-endurance flash: an SD card, an eMMC or a USB stick.
-func (d *Disk) IsCard() bool { return d.Kind == SD || d.Kind == EMMC || d.Stick }
-
-// LifeUsed returns the greater of LifeA and LifeB.
-func (d *Disk) LifeUsed() int { return max(d.LifeA, d.LifeB) }
-
 // ReadReport returns the state of the board. It reads a few dozen small sysfs and procfs files and needs no
 // special permissions. root is "/" except in tests.
 func ReadReport(root string) *Report {
@@ -102,14 +20,14 @@ func ReadReport(root string) *Report {
 		Model:  cmp.Or(read(root, "proc/device-tree/model"), read(root, "sys/class/dmi/id/product_name")),
 		Serial: read(root, "proc/device-tree/serial-number"),
 		Disks:  []Disk{},
-		bootID: read(root, "proc/sys/kernel/random/boot_id"),
+		BootID: read(root, "proc/sys/kernel/random/boot_id"),
 	}
-	_, _ = fmt.Sscan(read(root, "proc/uptime"), &r.uptime) // the kernel always has this file
+	_, _ = fmt.Sscan(read(root, "proc/uptime"), &r.Uptime) // the kernel always has this file
 	for _, zone := range entries(root, "sys/class/thermal/thermal_zone*") {
 		milli, err := strconv.Atoi(read(zone, "temp"))
 		celsius := float64(milli) / 1000
 		if err == nil && math.Abs(celsius) < celsiusMax {
-			r.Temperatures = append(r.Temperatures, Temperature{filepath.Base(zone), read(zone, "type"), celsius})
+			r.Temperatures = append(r.Temperatures, Temperature{Zone: filepath.Base(zone), Type: read(zone, "type"), Celsius: celsius})
 		}
 	}
 	for _, monitor := range entries(root, "sys/class/hwmon/*") {

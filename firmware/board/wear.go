@@ -1,26 +1,6 @@
 package board
 
-// Written is the amount written to a disk over some period.
-type Written struct {
-	Seconds float64 `json:"seconds"` // length of the period, in uptime
-	Bytes   int64   `json:"bytes"`
-	Journal int64   `json:"journal_bytes"` // the part of Bytes that the journal wrote
-}
-
-const (
-	daySeconds = 24 * 60 * 60
-	// projectMin is how long a disk must be observed before PerDay gives an estimate, so that an import or
-	// the initial replication to a new gateway does not trigger a warning.
-	projectMin = daySeconds / 4
-)
-
-// PerDay extrapolates the write rate to bytes per day. It returns -1 if there is not enough data yet.
-func (w *Written) PerDay() float64 {
-	if w == nil || w.Seconds < projectMin {
-		return -1
-	}
-	return float64(w.Bytes) * daySeconds / w.Seconds
-}
+const daySeconds = 24 * 60 * 60
 
 // Wear counts the bytes written to a disk in this gateway, across reboots. SD cards do not report their wear,
 // so this is the only way to estimate it.
@@ -51,20 +31,20 @@ type count struct {
 // and the counter restarted at zero. Bytes written between the last call and a shutdown, about a minute's
 // worth, are not counted.
 func (w *Wear) Count(d *Disk, r *Report, journal int64) {
-	if r.bootID != w.Boot {
-		w.Boot, w.SinceBoot, w.Up = r.bootID, 0, 0
+	if r.BootID != w.Boot {
+		w.Boot, w.SinceBoot, w.Up = r.BootID, 0, 0
 	}
 	if d.BytesWritten < w.SinceBoot {
 		w.SinceBoot = 0
 	}
 	w.Bytes += d.BytesWritten - w.SinceBoot
-	w.Age += r.uptime - w.Up
+	w.Age += r.Uptime - w.Up
 	w.Own += journal
-	w.SinceBoot, w.Up = d.BytesWritten, r.uptime
+	w.SinceBoot, w.Up = d.BytesWritten, r.Uptime
 	if w.Age-w.Days[1].Age >= daySeconds {
 		w.Days = [2]count{w.Days[1], w.count}
 	}
 	from := w.Days[0]
 	d.WrittenTotal = w.Bytes
-	d.Recent = &Written{w.Age - from.Age, w.Bytes - from.Bytes, w.Own - from.Own}
+	d.Recent = &Written{Seconds: w.Age - from.Age, Bytes: w.Bytes - from.Bytes, Journal: w.Own - from.Own}
 }

@@ -1,0 +1,444 @@
+package drain
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/gossip/metadata"
+)
+
+// replaceEnd truncates the log to an offset, and appends other batches in a new epoch.
+func (l *fakeLog) replaceEnd(t *testing.T, to int64, batches int) {
+	l.mu.Lock()
+	l.batches = l.batches[:(to-l.start)/10]
+	l.hw = to
+	l.epoch++
+	l.mu.Unlock()
+	l.grow(t, batches)
+}
+
+// drainAll acknowledges all batches, and returns their producer ids by base offset.
+func (td *testDrain) drainAll() map[int64]int64 {
+	seen := map[int64]int64{}
+	for _, s := range td.answerAll() {
+		seen[s.base] = s.id
+	}
+	return seen
+}
+
+// TestTenures: a tenure ends with the gateway's process, or with its leadership. Older records keep their producer id, and new
+// ones get another id.
+func TestTenures(t *testing.T) {
+	for name, tenures := range map[string][2]Tenure{
+		"single gateway": {{Alone: true}, {Epoch: 1, Alone: true}},
+		"site":           {{Epoch: 0}, {Epoch: 1}},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			log := newFakeLog(t, 0, 6)
+			b := startDrainWith(t, log, nil, tenures[0], Config{})
+			b.answer(b.sink.take())
+			wantBases(t, "without an answer", b.sink.take(), 10, 20, 30, 40, 50)
+			b.stop()
+			again := startDrainWith(t, log, b.state, tenures[1], Config{Sink: b.sink})
+			log.epoch = 1
+			log.grow(t, 3)
+			seen := again.drainAll()
+			for o := int64(10); o < 90; o += 10 {
+				if id := seen[o]; o < 60 && id != 1 || o >= 60 && id != 2 {
+					t.Errorf("offset %d: unexpected producer %d", o, id)
+				}
+			}
+		})
+	}
+}
+
+// TestSameTenure: a drain that moves to another gateway within a tenure keeps its producer id.
+func TestSameTenure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 6)
+		b := startDrain(t, log, nil)
+		b.answer(b.sink.take())
+		b.sink.take()
+		b.stop()
+		log.grow(t, 1)
+		again := startDrainWith(t, log, b.state, Tenure{}, Config{Sink: b.sink})
+		if seen := again.drainAll(); seen[10] != 1 || seen[60] != 1 {
+			t.Errorf("got producers by offset %v, want 1 for all", seen)
+		}
+	})
+}
+
+// TestLaterTenure: a gateway does not send records of later tenures than its own.
+func TestLaterTenure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 2)
+		log.epoch = 1
+		log.grow(t, 3)
+		b := startDrain(t, log, nil)
+		if seen := b.drainAll(); len(seen) != 2 {
+			t.Errorf("got producers by offset %v, want only the two batches of this tenure", seen)
+		}
+		if s := b.Status().Partitions[0]; s.Missed != 0 || s.Cursor != 20 {
+			t.Errorf("unexpected status %+v", s)
+		}
+	})
+}
+
+// TestUnclean: the centre has records that the site lost in an unclean election. They stay there. The site's new records at
+// these offsets are sent with a new producer id.
+func TestUnclean(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 6)
+		b := startDrain(t, log, nil)
+		b.answer(b.sink.take())
+		b.answer(b.sink.take())
+		b.stop()
+		log.replaceEnd(t, 40, 5)
+		again := startDrainWith(t, log, b.state, Tenure{Epoch: 1}, Config{Sink: b.sink})
+		sent := again.sink.take()
+		wantBases(t, "after the election", sent, 40)
+		if s := sent[0]; s.id != 2 || s.sequence != 0 {
+			t.Errorf("got producer %d and sequence number %d, want 2 and 0", s.id, s.sequence)
+		}
+		if s := again.Status().Partitions[0]; s.Abandoned != 20 {
+			t.Errorf("unexpected status %+v", s)
+		}
+	})
+}
+
+// TestUncleanFlows: an unclean election truncates the log within a range. The rest of the range stays. All records behind it
+// get a new producer id.
+func TestUncleanFlows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 20)
+		log.fresh = true
+		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
+		b.answer(b.sink.take())
+		b.sink.take()
+		log.grow(t, 2)
+		b.answer(ofFlow(Live, b.sink.take()))
+		b.stop()
+		log.replaceEnd(t, 150, 10)
+		again := startDrainWith(t, log, b.state, Tenure{Epoch: 1}, Config{Order: OrderLiveFirst, Sink: b.sink})
+		seen := again.drainAll()
+		for o := int64(10); o < 250; o += 10 {
+			if id := seen[o]; o < 150 && id != 1 || o >= 150 && id < 3 {
+				t.Errorf("offset %d: unexpected producer %d", o, id)
+			}
+		}
+		if n := again.Status().Partitions[0].Abandoned; n != 10 {
+			t.Errorf("%d records count as abandoned, want 10", n)
+		}
+	})
+}
+
+// TestForeign: a gateway that has left its site sends the records on its card with the same producer ids as the site,
+// even if the site had not begun to drain them.
+func TestForeign(t *testing.T) {
+	for _, c := range []struct {
+		name            string
+		drained, newEra bool // some records are drained; then the site has begun a new era (see metadata.BeginEra)
+		later           bool // the gateway leaves in the new era, with newer records
+	}{{name: "not drained"}, {name: "drained in part", drained: true}, {name: "not drained, new era", newEra: true},
+		{name: "records of two eras", newEra: true, later: true}, {name: "drained in part, records of two eras", drained: true, newEra: true, later: true}} {
+		runInBubble(t, c.name, func(t *testing.T) {
+			log := newFakeLog(t, 0, 0)
+			state := newFakeState(nil)
+			sink := &fakeSink{}
+			if !c.drained {
+				sink.fail = errors.New("uplink is gone")
+			}
+			b := startDrainWith(t, log, state, Tenure{Seed: 7}, Config{Sink: sink})
+			log.grow(t, 3)
+			if c.drained {
+				b.answer(sink.take())
+			}
+			kept := maps.Clone(state.values)
+			b.stop()
+			if c.newEra { // after a power cut
+				state.values = kept
+			}
+			for range 2 {
+				log.epoch++
+				log.grow(t, 3)
+			}
+			leftState := &fakeState{values: maps.Clone(state.values)}
+			tenure := Tenure{Epoch: 2, Seed: 7}
+			if c.newEra {
+				log.epoch += metadata.EpochGap
+				tenure = Tenure{Epoch: log.epoch, Seed: 9}
+			}
+			if c.later { // records of two leaders, before the drain has begun a tenure
+				leftState.Put(StateKey(testPartition), LearnSeed(leftState.Get(StateKey(testPartition)), log.epoch, 9))
+				log.grow(t, 3)
+				log.epoch++
+				log.grow(t, 3)
+				tenure.Epoch = log.epoch
+			}
+			site := startDrainWith(t, log, state, tenure, Config{Sink: &fakeSink{ownIDs: true}})
+			left := startDrainWith(t, log, leftState, Tenure{Epoch: EpochForeign}, Config{Sink: &fakeSink{ownIDs: true}})
+			if a, b := site.drainAll(), left.drainAll(); !maps.Equal(a, b) || len(a) < 8 {
+				t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for at least 8 batches", a, b)
+			}
+		})
+	}
+}
+
+// TestForeignFirstTenure: a gateway has left its site before the first drain, and the site has begun a new era since. Both
+// send the same records with the same producer ids.
+func TestForeignFirstTenure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 3)
+		log.epoch++
+		log.grow(t, 3)
+		saved := LearnSeed(nil, log.epoch, 7)
+		producersOf := func(stored []byte, tenure Tenure) map[int64]int64 {
+			state := newFakeState(stored)
+			return startDrainWith(t, log, state, tenure, Config{Sink: &fakeSink{ownIDs: true}}).drainAll()
+		}
+		left := producersOf(saved, Tenure{Epoch: EpochForeign})
+		site := producersOf(Undrained(saved, 0), Tenure{Epoch: log.epoch + metadata.EpochGap, Seed: 9})
+		if !maps.Equal(site, left) || len(left) != 6 {
+			t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for 6 batches", site, left)
+		}
+	})
+}
+
+// TestCopiedBacklog: a log has records, and no stored cursor. Copies of its card send them with the same producer ids,
+// unless records were added before the first tenure.
+func TestCopiedBacklog(t *testing.T) {
+	for name, differ := range map[string]bool{"no records added": false, "records added": true} {
+		runInBubble(t, name, func(t *testing.T) {
+			var sent [2]map[int64]int64
+			for i := range sent {
+				log := newFakeLog(t, 0, 3)
+				if differ {
+					log.fresh = true
+					log.grow(t, 1)
+					time.Sleep(time.Second)
+				}
+				b := startDrainWith(t, log, nil, Tenure{Alone: true, Folder: "f"}, Config{Sink: &fakeSink{ownIDs: true}})
+				log.grow(t, 1)
+				sent[i] = b.drainAll()
+			}
+			for offset, id := range sent[0] {
+				isCommon := !differ && offset < 30
+				if isCommon != (sent[1][offset] == id) {
+					t.Errorf("offset %d: got producers %d and %d, want the same: %v", offset, id, sent[1][offset], isCommon)
+				}
+			}
+			if len(sent[0]) < 4 {
+				t.Errorf("%d batches were sent, want at least 4", len(sent[0]))
+			}
+		})
+	}
+}
+
+// TestResendOfManyTenures: the centre has lost the records of many tenures. Copies of a card send them again with the same
+// producer ids, even if one of them has begun more tenures since.
+func TestResendOfManyTenures(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const common = FlowsMax + 4
+		log, state := newFakeLog(t, 0, 0), newFakeState(nil)
+		sink := &fakeSink{ownIDs: true}
+		var copied *fakeState
+		for tenure := range common + 3 {
+			if tenure == common {
+				copied = &fakeState{values: maps.Clone(state.values)}
+			}
+			b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
+			log.grow(t, 1)
+			b.drainAll()
+			b.stop()
+		}
+		sink.loseAll()
+		var sent [2]map[int64]int64
+		for i, s := range []*fakeState{state, copied} {
+			b := startDrainWith(t, log, s, Tenure{Alone: true}, Config{Sink: sink})
+			sent[i] = b.drainAll()
+			for range 10 {
+				time.Sleep(uplinkInterval)
+				maps.Copy(sent[i], b.drainAll())
+			}
+			b.stop()
+		}
+		for offset := int64(0); offset < common*10; offset += 10 {
+			if id := sent[0][offset]; id == 0 || id != sent[1][offset] {
+				t.Errorf("offset %d: got producers %d and %d", offset, id, sent[1][offset])
+			}
+		}
+	})
+}
+
+// foreignLog is a log of testPartition that the gateway has set aside.
+type foreignLog struct {
+	*fakeLog
+	digits string
+}
+
+func (f foreignLog) Partition() metadata.PartitionID {
+	return metadata.PartitionID{Stream: metadata.ForeignPrefix + f.digits + "." + testPartition.Stream}
+}
+
+// TestForeignFirst: logs that were set aside are sent before newer records, the oldest log first. That
+// also holds when the centre has lost all records, and they are sent again.
+func TestForeignFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		oldest, old, log := newFakeLog(t, 2000, 3), newFakeLog(t, 1000, 7), newFakeLog(t, 0, 3)
+		sink := &fakeSink{fail: errors.New("uplink is gone")}
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: sink})
+		<-b.Remove(testPartition) // as at a start, all logs are added before the first one drains
+		foreign := Tenure{Epoch: EpochForeign}
+		if err := errors.Join(b.Add(foreignLog{old, "00000005"}, foreign), b.Add(foreignLog{oldest, "00000001"}, foreign), b.Add(log, Tenure{})); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		want := []int64{2000, 2010, 2020, 1000, 1010, 1020, 1030, 1040, 1050, 1060, 0, 10, 20}
+		for _, when := range []string{"after an outage", "after the centre has lost all records"} {
+			sink.setError(nil)
+			var order []int64
+			for range 60 {
+				time.Sleep(time.Second)
+				sent := sink.take()
+				order = append(order, bases(sent)...)
+				b.answer(sent)
+			}
+			if !slices.Equal(order, want) {
+				t.Errorf("%s: got the order %v, want %v", when, order, want)
+			}
+			sink.loseAll()
+			log.grow(t, 1) // so that the newest flow detects it first
+			fail(sink.take(), errors.New("no such topic"))
+			want = append(want, log.HighWatermark()-10)
+		}
+	})
+}
+
+// TestManyForeignLogs: a gateway that has often changed its site drains new records at once after a restart. Each of its
+// older logs first checks whether the centre still has its records.
+func TestManyForeignLogs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log, sink := newFakeLog(t, 0, 1), &fakeSink{}
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: sink})
+		<-b.Remove(testPartition)
+		add := func() {
+			t.Helper()
+			for n := range 20 {
+				if err := b.Add(foreignLog{newFakeLog(t, 0, 1), fmt.Sprintf("%08d", n)}, Tenure{Epoch: EpochForeign}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := b.Add(log, Tenure{}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		add()
+		for range 60 {
+			b.drainAll()
+			time.Sleep(time.Second)
+		}
+		for p := range maps.Clone(b.partitions) {
+			<-b.Remove(p)
+		}
+		log.grow(t, 1)
+		add()
+		time.Sleep(olderLogsInterval / 2)
+		wantBases(t, "half a second after the restart", sink.take(), 10)
+	})
+}
+
+// TestUplinkAgain: after each outage of the uplink, attempts check whether the centre still has their records.
+func TestUplinkAgain(t *testing.T) {
+	for _, after := range []time.Duration{time.Second, time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			b := startDrain(t, newFakeLog(t, 0, 1), nil)
+			b.drainAll()
+			time.Sleep(after)
+			b.sink.loseAll()
+			b.sink.reconnect()
+			time.Sleep(2 * uplinkInterval)
+			wantBases(t, "after "+after.String(), b.sink.take(), 0)
+		})
+	}
+}
+
+// lossyQuarantine is a Quarantine. When a batch is added, the centre loses all records.
+type lossyQuarantine struct{ *fakeSink }
+
+func (l lossyQuarantine) Add(Poison) error { l.loseAll(); return nil }
+
+// TestLostBeforeGap: the centre loses all records while a batch is quarantined. The flow behind the gap has sent no records
+// yet, so it can't show the loss. The records before the gap are sent again all the same.
+func TestLostBeforeGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sink := &fakeSink{}
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, Config{Sink: sink, Quarantine: lossyQuarantine{sink}})
+		var taken []int64
+		for range 60 {
+			time.Sleep(time.Second)
+			for _, s := range sink.take() {
+				if s.base == 10 {
+					s.done(-1, &Error{Kind: Refused, Records: Range{From: s.base, To: s.next}, Err: errors.New("refused")})
+					continue
+				}
+				taken = append(taken, s.base)
+				s.done(s.next, nil)
+			}
+		}
+		if s := b.Status().Partitions[0]; s.Cursor != 30 || !slices.Equal(taken, []int64{0, 20, 0, 20}) { // the batch at 20 was in flight
+			t.Errorf("batches %v were accepted, want [0 20 0 20]; status %+v", taken, s)
+		}
+	})
+}
+
+// TestOfflineStarts: many starts without an uplink leave rangesMax ranges at most.
+func TestOfflineStarts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 0)
+		state := newFakeState(nil)
+		sink := &fakeSink{fail: errors.New("uplink is gone")}
+		for range 5 * FlowsMax {
+			b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
+			log.grow(t, 1)
+			synctest.Wait()
+			b.stop()
+		}
+		if r := state.record(t); len(r.Older) > rangesMax || r.Older[0].From != 0 {
+			t.Fatalf("got the record %+v, want at most %d ranges from offset 0 on", r, rangesMax)
+		}
+		sink.setError(nil)
+		b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
+		if seen := b.drainAll(); len(seen) != 5*FlowsMax {
+			t.Errorf("%d batches were sent, want %d", len(seen), 5*FlowsMax)
+		}
+	})
+}
+
+// TestLogBeginsAnew: all replicas have set a log aside. The drain of the new empty log begins at 0, and no records count as
+// abandoned.
+func TestLogBeginsAnew(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newFakeLog(t, 0, 6)
+		b := startDrainWith(t, log, nil, Tenure{Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
+		before := b.drainAll()
+		b.stop()
+		log.replaceEnd(t, 0, 0)
+		again := startDrainWith(t, log, b.state, Tenure{Epoch: 1, Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
+		if at, _ := again.Cursor(testPartition); at != 0 {
+			t.Errorf("got cursor %d, want 0", at)
+		}
+		log.grow(t, 3)
+		after := again.drainAll()
+		if len(after) != 3 || after[0] == before[0] {
+			t.Errorf("got producers %v, want three batches with another producer than in %v", after, before)
+		}
+		if s := again.Status().Partitions[0]; s.Abandoned != 0 {
+			t.Errorf("unexpected status %+v", s)
+		}
+	})
+}

@@ -1,0 +1,608 @@
+package drain
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/record"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// fakeQuarantine is a Quarantine in memory.
+type fakeQuarantine struct {
+	mu      sync.Mutex
+	batches []Poison
+}
+
+func (q *fakeQuarantine) Add(p Poison) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	p.Batch = slices.Clone(p.Batch)
+	q.batches = append(q.batches, p)
+	return nil
+}
+
+// offsets returns the offsets of the quarantined records, and checks those of each batch.
+func (q *fakeQuarantine) offsets(t *testing.T) (all []int64) {
+	t.Helper()
+	for _, p := range q.batches {
+		for _, r := range recordsOf(t, p.Batch) {
+			all = append(all, r.Offset)
+		}
+		if p.LastOffset != all[len(all)-1] || p.FirstOffset != all[len(all)-int(p.LastOffset-p.FirstOffset)-1] {
+			t.Errorf("quarantined batch: got records %v, want %d to %d", all, p.FirstOffset, p.LastOffset)
+		}
+	}
+	return all
+}
+
+// inBubble runs a test in a synctest bubble. Before, it empties the pools of compressors. They have channels, which can't be
+// used in another bubble.
+func inBubble(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	runtime.GC()
+	runtime.GC()
+	synctest.Test(t, test)
+}
+
+func recordsOf(t *testing.T, b []byte) (all []batch.Record) {
+	t.Helper()
+	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Value, r.Headers = slices.Clone(r.Value), slices.Clone(r.Headers)
+		for i := range r.Headers {
+			r.Headers[i].Value = slices.Clone(r.Headers[i].Value)
+		}
+		all = append(all, r)
+	}
+	return all
+}
+
+func refusal(reason string) *Error {
+	return &Error{Kind: Refused, Reason: reason, Err: errors.New(reason)}
+}
+
+// mergingSink returns a sink that prefers batches of this size.
+func mergingSink(bytes int) *fakeSink { return &fakeSink{traits: Traits{PreferredBytes: bytes}} }
+
+// delivery is the result of deliver.
+type delivery struct {
+	records []batch.Record // accepted, in order
+	refused int            // number of refused pieces
+	largest int            // size of the largest accepted piece
+}
+
+func (d *delivery) offsets() (all []int64) {
+	for _, r := range d.records {
+		all = append(all, r.Offset)
+	}
+	return all
+}
+
+// deliver drains the log to a centre that takes a piece unless refuse returns an error. It checks
+// sequence numbers.
+func (td *testDrain) deliver(t *testing.T, refuse func(piece []byte) error) (d delivery) {
+	t.Helper()
+	sequences := map[int64]int32{} // next sequence number by producer id
+	for idle, before := 0, int64(0); idle < 3; idle++ {
+		if at, _ := td.Cursor(testPartition); at != before {
+			idle, before = 0, at
+		}
+		for sent := td.sink.take(); len(sent) > 0; sent = td.sink.take() {
+			for _, s := range sent {
+				if next, known := sequences[s.id]; known && next != s.sequence {
+					s.done(-1, &Error{Kind: Misplaced, Err: errors.New("out of order")})
+				} else if err := refuse(s.b); err != nil {
+					sequences[s.id] = s.sequence
+					d.refused++
+					s.done(-1, err)
+				} else {
+					sequences[s.id] = s.sequence + int32(s.next-s.base)
+					d.records = append(d.records, recordsOf(t, s.b)...)
+					d.largest = max(d.largest, len(s.b))
+					s.done(s.next, nil)
+				}
+			}
+		}
+		time.Sleep(DeniedRetry)
+	}
+	return d
+}
+
+// numbers returns the numbers from from to to-1, except those in without.
+func numbers(from, to int64, without ...int64) (all []int64) {
+	for ; from < to; from++ {
+		if !slices.Contains(without, from) {
+			all = append(all, from)
+		}
+	}
+	return all
+}
+
+// refuseAny refuses pieces with any of the poison records. If named, the error has the offset of the first one.
+func refuseAny(t *testing.T, named bool, poison []int64) func([]byte) error {
+	return func(piece []byte) error {
+		for _, r := range recordsOf(t, piece) {
+			if slices.Contains(poison, r.Offset) {
+				e := refusal("INVALID_RECORD")
+				e.Own = true
+				if named {
+					e.Records = Range{From: r.Offset, To: r.Offset + 1}
+				}
+				return e
+			}
+		}
+		return nil
+	}
+}
+
+// TestRefusedRecords: only records that are refused alone are quarantined, as they were stored. All others arrive once, in
+// order.
+func TestRefusedRecords(t *testing.T) {
+	all := numbers(0, 300)
+	for name, poison := range map[string][]int64{
+		"one record": {127}, "first record": {0}, "last record": {299}, "successive records": {50, 51, 52, 53}, "whole batch": numbers(100, 110),
+		"several records": {3, 7, 20, 100, 109, 110, 200, 215}, "every second record": slices.DeleteFunc(numbers(0, 300), func(o int64) bool { return o%2 == 0 }), "all records": all,
+	} {
+		for _, named := range []bool{false, true} {
+			for _, merged := range []bool{false, true} {
+				t.Run(fmt.Sprintf("%s, offset reported %v, merged %v", name, named, merged), func(t *testing.T) {
+					inBubble(t, func(t *testing.T) {
+						q := &fakeQuarantine{}
+						c := Config{Quarantine: q}
+						if merged {
+							c.Sink = mergingSink(1 << 10)
+						}
+						b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Tenure{}, c)
+						d := b.deliver(t, refuseAny(t, named, poison))
+						if got := q.offsets(t); !slices.Equal(got, poison) {
+							t.Errorf("quarantined: got records %v, want %v", got, poison)
+						}
+						if got := d.offsets(); !slices.Equal(got, numbers(0, 300, poison...)) {
+							t.Errorf("arrived: got records %v, want all except %v", got, poison)
+						}
+						if most := 14 * len(poison); d.refused > most || named && d.refused > 2*len(poison)+1 {
+							t.Errorf("%d pieces were refused because of %d records, want fewer", d.refused, len(poison))
+						}
+						if s := b.Status().Partitions[0]; s.Quarantined != int64(len(poison)) || s.Missed != 0 || s.Cursor != 300 {
+							t.Errorf("unexpected status %+v", s)
+						}
+					})
+				})
+			}
+		}
+	}
+}
+
+// TestRefusedRange: a range of records that the centre names is quarantined as one batch.
+func TestRefusedRange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := &fakeQuarantine{}
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, Config{Quarantine: q})
+		d := b.deliver(t, func(piece []byte) error {
+			if h, _ := batch.ParseHeader(piece); h.BaseOffset < 18 && h.NextOffset() > 13 {
+				e := refusal("INVALID_RECORD")
+				e.Records = Range{From: 13, To: 18}
+				return e
+			}
+			return nil
+		})
+		if len(q.batches) != 1 || q.batches[0].FirstOffset != 13 || q.batches[0].LastOffset != 17 || d.refused != 2 {
+			t.Errorf("%d refusals, want 2; quarantined: %+v, want records 13 to 17", d.refused, q.batches)
+		}
+		if got := d.offsets(); !slices.Equal(got, numbers(0, 30, 13, 14, 15, 16, 17)) {
+			t.Errorf("arrived: got records %v, want all except 13 to 17", got)
+		}
+	})
+}
+
+// newLogOf returns a log with batches of new records. size is the size of each value.
+func newLogOf(t *testing.T, batches, records, size int) *fakeLog {
+	log := &fakeLog{fresh: true}
+	for range batches {
+		log.append(t, slices.Repeat([]int{size}, records)...)
+	}
+	return log
+}
+
+// TestTooLarge: batches above the topic's size limit are split. A known limit causes no refusals, and an unknown one only a
+// few. A single record above the limit does not change that.
+func TestTooLarge(t *testing.T) {
+	const limit = 20_000
+	for name, known := range map[string]int{"known": limit, "not known": 0} {
+		runInBubble(t, name, func(t *testing.T) {
+			log := newLogOf(t, 4, 1000, 100)
+			sizes := slices.Repeat([]int{100}, 1000)
+			sizes[500] = 3 * limit / 2
+			log.append(t, sizes...)
+			q := &fakeQuarantine{}
+			b := startDrainWith(t, log, nil, Tenure{}, Config{Quarantine: q, Sink: &fakeSink{traits: Traits{BytesMax: known}}})
+			d := b.deliver(t, func(piece []byte) error {
+				if len(piece) > limit {
+					return refusal(messageTooLarge)
+				}
+				return nil
+			})
+			if got := d.offsets(); !slices.Equal(got, numbers(0, 5000, 4500)) {
+				t.Errorf("%d records arrived, want 4999", len(got))
+			}
+			if got := q.offsets(t); !slices.Equal(got, []int64{4500}) {
+				t.Errorf("quarantined: got records %v, want 4500", got)
+			}
+			if most := map[int]int{limit: 2, 0: 7}[known]; d.refused > most || d.largest < limit/2 {
+				t.Errorf("%d pieces were refused, want at most %d; the largest accepted one had %d bytes, want at least %d", d.refused, most, d.largest, limit/2)
+			}
+		})
+	}
+}
+
+// TestSizeGrows: a learned size limit grows again, since the topic's limit may have changed.
+func TestSizeGrows(t *testing.T) {
+	l := &limits{}
+	for n := 1 << 20; n > 1000; n /= 2 {
+		if !l.refuseSize(n) {
+			t.Fatalf("a refusal of %d bytes does not change the limit", n)
+		}
+	}
+	if l.refuseSize(900) && l.refuseSize(1000) {
+		t.Error("a refusal of a size above the limit has changed the limit")
+	}
+	for range 6000 {
+		l.takeSize(l.size())
+	}
+	if n := l.size(); n < 1<<20 {
+		t.Errorf("got limit %d after many accepted batches, want at least %d", n, 1<<20)
+	}
+}
+
+// checkTimes checks the times of the records at the centre, and returns the number of records with a time header.
+func (d *delivery) checkTimes(t *testing.T, own map[int64]int64) (replaced int) {
+	t.Helper()
+	for _, r := range d.records {
+		i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == record.HeaderTime })
+		if i < 0 && r.Timestamp != own[r.Offset] {
+			t.Fatalf("record %d has time %d, its own was %d", r.Offset, r.Timestamp, own[r.Offset])
+		}
+		if i >= 0 {
+			replaced++
+			if got := string(r.Headers[i].Value); got != strconv.FormatInt(own[r.Offset], 10) {
+				t.Fatalf("record %d has time %s in its header, its own was %d", r.Offset, got, own[r.Offset])
+			}
+		}
+	}
+	return replaced
+}
+
+// TestTimes: no record loses its time. If the centre would replace the timestamp, or refuse or delete the record because of
+// it, the time is in a header. Other records stay as they are.
+func TestTimes(t *testing.T) {
+	const day = 24 * time.Hour
+	for name, c := range map[string]struct {
+		traits      Times
+		refuses     time.Duration // age from which on records are refused
+		ahead       time.Duration // error of the clock when the records were stored; the centre refuses times in the future
+		least, most int           // number of records with the header
+		refusals    int
+	}{
+		"unchanged":                       {},
+		"replaced":                        {traits: Times{Replaced: true}, least: 480, most: 480},
+		"deleted by age":                  {traits: Times{AgeMax: 7 * day}, least: 310, most: 330},
+		"refused by age":                  {refuses: 7 * day, least: 310, most: 370, refusals: 10},
+		"refused by age, limit known":     {traits: Times{AgeMax: 7 * day}, refuses: 7 * day, least: 310, most: 330},
+		"refused for times in the future": {ahead: 30 * day, least: 480, most: 480, refusals: 5},
+	} {
+		for _, merged := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s, merged %v", name, merged), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					log, own := &fakeLog{fresh: true}, map[int64]int64{}
+					for range 48 { // 20 days
+						log.append(t, slices.Repeat([]int{10}, 10)...)
+						for o := log.hw - 10; o < log.hw; o++ {
+							own[o] = time.Now().UnixMilli()
+						}
+						time.Sleep(10 * time.Hour)
+					}
+					sink := &fakeSink{traits: Traits{Times: c.traits}}
+					config := Config{Sink: sink, Now: func() time.Time { return time.Now().Add(-c.ahead) }}
+					if merged {
+						sink.traits.PreferredBytes = 4 << 10
+					}
+					b := startDrainWith(t, log, nil, Tenure{}, config)
+					d := b.deliver(t, func(piece []byte) error {
+						for _, r := range recordsOf(t, piece) {
+							age := config.Now().Sub(time.UnixMilli(r.Timestamp))
+							if c.refuses > 0 && age > c.refuses || c.ahead > 0 && -age > time.Hour {
+								return refusal(invalidTimestamp)
+							}
+						}
+						return nil
+					})
+					if got := d.offsets(); !slices.Equal(got, numbers(0, 480)) {
+						t.Fatalf("%d records arrived, want 480", len(got))
+					}
+					if n := d.checkTimes(t, own); n < c.least || n > c.most || d.refused > c.refusals {
+						t.Errorf("%d records have a header, want %d to %d; %d pieces were refused, want at most %d", n, c.least, c.most, d.refused, c.refusals)
+					}
+				})
+			})
+		}
+	}
+}
+
+// TestUnsetClock: records that were stored before the clock was set are sent with corrected times, if these are known.
+func TestUnsetClock(t *testing.T) {
+	for name, known := range map[string]bool{"time of the boot known": true, "not known": false} {
+		runInBubble(t, name, func(t *testing.T) {
+			booted := time.Now().UnixMilli()
+			time.Sleep(time.Hour)
+			builder := batch.NewBuilder(metadata.CodecNone)
+			builder.MarkClockUnset()
+			mark := batch.RecordHeader{Key: batch.HeaderClock, Value: batch.AppendClockMark(nil, "boot", 1000)}
+			if _, err := builder.Append(&batch.Record{Timestamp: 5, Value: []byte("v"), Headers: []batch.RecordHeader{mark}}); err != nil {
+				t.Fatal(err)
+			}
+			stored, err := builder.AppendTo(nil, batch.NoProducer)
+			if err != nil {
+				t.Fatal(err)
+			}
+			c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: 7 * 24 * time.Hour}}}}
+			c.Shaper = rebatch.New(rebatch.Config{BootAt: func(string) (int64, bool) { return booted, known }})
+			b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Tenure{}, c)
+			d := b.deliver(t, func([]byte) error { return nil })
+			want := map[bool]int64{true: booted + 1000, false: booted + time.Hour.Milliseconds()}[known]
+			if len(d.records) != 1 || d.records[0].Timestamp != want || len(d.records[0].Headers) != 1 {
+				t.Errorf("got %+v, want one record with time %d", d.records, want)
+			}
+		})
+	}
+}
+
+// TestTimeAtLimiter: a piece with new timestamps gets newer ones after it has waited at the limiter.
+func TestTimeAtLimiter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: time.Minute}}}}
+		c.Limiter, c.Now = nightLimiter(t)
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, c)
+		time.Sleep(2 * time.Hour)
+		d := b.deliver(t, func(piece []byte) error {
+			if h, _ := batch.ParseHeader(piece); c.Now().Sub(time.UnixMilli(h.MaxTimestamp)) > time.Minute {
+				return refusal(invalidTimestamp)
+			}
+			return nil
+		})
+		if d.refused > 0 || len(d.records) != 30 {
+			t.Errorf("%d pieces were refused, want 0; %d records arrived, want 30", d.refused, len(d.records))
+		}
+	})
+}
+
+// TestRefusedNewTime: a record is refused for its time, even with a new one. It waits, since the drain has chosen
+// that time.
+func TestRefusedNewTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := &fakeQuarantine{}
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, Config{Quarantine: q})
+		d := b.deliver(t, func(piece []byte) error {
+			if h, _ := batch.ParseHeader(piece); h.BaseOffset <= 15 && h.NextOffset() > 15 {
+				return refusal(invalidTimestamp)
+			}
+			return nil
+		})
+		if len(q.batches) > 0 || !slices.Equal(d.offsets(), numbers(0, 15)) {
+			t.Fatalf("%d quarantined batches, want none; arrived: got records %v, want those before 15", len(q.batches), d.offsets())
+		}
+		if d = b.deliver(t, func([]byte) error { return nil }); !slices.Equal(d.offsets(), numbers(15, 30)) {
+			t.Errorf("arrived later: got records %v, want 15 to 29", d.offsets())
+		}
+	})
+}
+
+// TestRecode: the centre does not read the codec of the stored batches. They are sent in another codec from the sender's
+// traits. If the traits name no other codec, the drain stops, and no record is lost.
+func TestRecode(t *testing.T) {
+	for name, codecs := range map[string][]metadata.Codec{"other codec known": {metadata.CodecNone}, "no codec known": nil} {
+		runInBubble(t, name, func(t *testing.T) {
+			log := &fakeLog{codec: metadata.CodecLZ4}
+			log.grow(t, 30)
+			b := startDrainWith(t, log, nil, Tenure{}, Config{})
+			d := b.deliver(t, func(piece []byte) error {
+				if h, _ := batch.ParseHeader(piece); h.Codec() != metadata.CodecNone {
+					b.sink.setTraits(Traits{Codecs: codecs})
+					return &Error{Kind: Recode, Err: errors.New("unknown codec")}
+				}
+				return nil
+			})
+			s := b.Status().Partitions[0]
+			if codecs != nil && (d.refused != 1 || !slices.Equal(d.offsets(), numbers(0, 300))) {
+				t.Errorf("%d refusals, want 1; %d records arrived, want 300", d.refused, len(d.records))
+			}
+			if codecs == nil && (s.Flows[0].FailedAt.IsZero() || s.Cursor > 0 || s.Quarantined > 0) {
+				t.Errorf("unexpected status %+v", s)
+			}
+		})
+	}
+}
+
+// TestRefusedRun: if a topic refuses all records, only one batch is quarantined in each DeniedRetry after the first
+// RefusedRunMax.
+func TestRefusedRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := &fakeQuarantine{}
+		b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Tenure{}, Config{Quarantine: q})
+		refuse := func() {
+			for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
+				fail(sent, refusal("INVALID_RECORD"))
+			}
+		}
+		for more := range 5 {
+			refuse()
+			if s := b.Status().Partitions[0]; len(q.batches) != RefusedRunMax+more || s.State != StateStopped {
+				t.Fatalf("%d quarantined batches, want %d; status %+v", len(q.batches), RefusedRunMax+more, s)
+			}
+			time.Sleep(DeniedRetry)
+		}
+		b.deliver(t, func([]byte) error { return nil })
+		if s := b.Status().Partitions[0]; s.Quarantined != RefusedRunMax+4 || s.Cursor != 300 {
+			t.Errorf("unexpected status %+v", s)
+		}
+	})
+}
+
+// TestRefusedForAnHour: a topic that refuses all records costs few requests and few quarantined records, also if the
+// centre names the records. Bad records that it names among good ones cause no pause.
+func TestRefusedForAnHour(t *testing.T) {
+	for name, c := range map[string]struct {
+		bad         Range
+		isNamed     bool
+		least, most int // quarantined records
+	}{
+		"all":                 {Range{From: 0, To: 3000}, false, RefusedRunLong, 110},
+		"all, named":          {Range{From: 0, To: 3000}, true, RefusedRunLong, 110},
+		"some in a row":       {Range{From: 0, To: 40}, false, 40, 40},
+		"many among the good": {Range{From: 1, To: 900}, true, 899, 899},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			q, end := &fakeQuarantine{}, time.Now().Add(time.Hour)
+			b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, Tenure{}, Config{Quarantine: q})
+			refuse := func(piece []byte) error {
+				h, _ := batch.ParseHeader(piece)
+				if h.BaseOffset >= c.bad.To || h.NextOffset() <= c.bad.From || time.Now().After(end) {
+					return nil
+				}
+				e := refusal("INVALID_RECORD")
+				if c.isNamed {
+					e.Records = c.bad
+				}
+				return e
+			}
+			var all delivery
+			for time.Since(end) < 2*RefusedRetry {
+				d := b.deliver(t, refuse)
+				all.records, all.refused = append(all.records, d.records...), all.refused+d.refused
+			}
+			kept := q.offsets(t)
+			if len(kept) < c.least || len(kept) > c.most || all.refused >= 300 {
+				t.Errorf("%d records are quarantined, want %d to %d; %d requests were refused, want fewer than 300", len(kept), c.least, c.most, all.refused)
+			}
+			if !slices.Equal(all.offsets(), numbers(0, 3000, kept...)) {
+				t.Errorf("%d records arrived, want the other %d in order", len(all.records), 3000-len(kept))
+			}
+		})
+	}
+}
+
+// TestDamagedPiece: the centre reports a damaged piece. Only a stored batch with a wrong checksum is quarantined.
+func TestDamagedPiece(t *testing.T) {
+	for _, merged := range []bool{false, true} {
+		inBubble(t, func(t *testing.T) {
+			q := &fakeQuarantine{}
+			log := newFakeLog(t, 0, 30)
+			log.batches[12][batch.HeaderLen+5] ^= 1
+			c := Config{Quarantine: q}
+			if merged {
+				c.Sink = mergingSink(1 << 10)
+			}
+			b := startDrainWith(t, log, nil, Tenure{}, c)
+			d := b.deliver(t, func(piece []byte) error {
+				if _, err := batch.Verify(piece); err != nil {
+					return &Error{Kind: Corrupt, Err: err}
+				}
+				return nil
+			})
+			if len(q.batches) != 1 || q.batches[0].FirstOffset != 120 || q.batches[0].LastOffset != 129 || q.batches[0].Reason != damagedOnFlash || len(d.records) != 290 {
+				t.Errorf("%d records arrived, want 290; quarantined: %+v, want records 120 to 129", len(d.records), q.batches)
+			}
+		})
+	}
+}
+
+// TestLinger: a few new records wait for more to be merged with, and hold no memory. Enough records for a batch don't wait.
+func TestLinger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &fakeLog{fresh: true}
+		log.grow(t, 1)
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
+		wantBases(t, "at once", b.sink.take())
+		time.Sleep(time.Second)
+		log.grow(t, 2)
+		wantBases(t, "while it waits", b.sink.take())
+		if n := b.Status().BufferBytes; n != 0 {
+			t.Errorf("while it waits: %d bytes in use, want 0", n)
+		}
+		time.Sleep(5 * time.Second)
+		sent := b.sink.take()
+		wantBases(t, "after the wait", sent, 0)
+		if sent[0].next != 30 {
+			t.Errorf("the piece ends at %d, want 30", sent[0].next)
+		}
+		b.answer(sent)
+		log.grow(t, 100)
+		full := b.sink.take()
+		if len(full) == 0 || full[0].base != 30 || full[0].next < 60 {
+			t.Errorf("got batches %v, want one from 30 on: there are enough records", bases(full))
+		}
+		b.answer(full)
+	})
+}
+
+// TestLingerWhileReading: a record that arrives while the log is read does not end the wait for more.
+func TestLingerWhileReading(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &fakeLog{fresh: true}
+		log.grow(t, 1)
+		log.onRead = func() { log.add(t, 1); log.notify() }
+		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
+		wantBases(t, "while it waits", b.sink.take())
+		time.Sleep(5 * time.Second)
+		sent := b.sink.take()
+		wantBases(t, "after the wait", sent, 0)
+		if sent[0].next != 11 {
+			t.Errorf("the piece ends at %d, want 11", sent[0].next)
+		}
+		b.answer(sent)
+	})
+}
+
+// TestShapedMemory: the budget includes the memory of pieces, and gets it back.
+func TestShapedMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Tenure{}, Config{Sink: mergingSink(1 << 10)})
+		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
+			if n := b.Status().BufferBytes; n < len(sent[0].b) || n > BufferBytesDefault {
+				t.Fatalf("%d bytes in use, want %d to %d", n, len(sent[0].b), BufferBytesDefault)
+			}
+			b.answer(sent)
+		}
+		if s := b.Status(); s.BufferBytes != 0 || s.Partitions[0].Cursor != 3000 {
+			t.Errorf("unexpected status %+v", s)
+		}
+	})
+}
+
+// TestFullQuarantine: a refused record that can't be quarantined is not given up. The partition stops with the reason.
+func TestFullQuarantine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := startDrain(t, newFakeLog(t, 0, 3), nil) // with noQuarantine
+		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
+			fail(sent, refusal("INVALID_RECORD"))
+		}
+		if s := b.Status().Partitions[0]; s.State != StateStopped || !strings.Contains(s.Reason, "expects no quarantined batch") {
+			t.Errorf("unexpected status %+v", s)
+		}
+		if d := b.deliver(t, func([]byte) error { return nil }); !slices.Equal(d.offsets(), numbers(0, 30)) {
+			t.Errorf("got records %v, want all 30", d.offsets())
+		}
+	})
+}
