@@ -5,7 +5,7 @@
 // (status and warnings) and trial (new settings and versions). They get functions and small interfaces. None of them imports this
 // package or another of the four.
 //
-// The parts start and stop in this order:
+// The parts start and stop in this order (package part has the complete shutdown order):
 //
 //	start   journal ▶ site ▶ tables ▶ drain ▶ reports ▶ status ▶ Kafka and MQTT servers ▶ external brokers
 //	stop    external brokers ▶ servers ▶ last commit ▶ drain ▶ leaderships ▶ tables ▶ replicas ▶ journal ▶ quorum

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"cistern/agent/host/listen"
+	"cistern/agent/part"
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/kafka/group"
@@ -59,9 +60,9 @@ func (a *Agent) startGroups(parts *supervisor) {
 	if a.kafka.Server == nil {
 		return
 	}
-	parts.start("consumer groups", a.kafka.groups.Run)
+	parts.start(part.ConsumerGroups, a.kafka.groups.Run)
 	if a.hasPeers() {
-		parts.start("forwarded requests", func(ctx context.Context) error {
+		parts.start(part.ForwardedRequests, func(ctx context.Context) error {
 			return a.kafka.ServePeers(ctx, a.site.Port.Listener(broker.Protocol))
 		})
 	}
@@ -76,7 +77,7 @@ func (a *Agent) serveKafka(parts *supervisor) error {
 		return listen.Explain(listen.KeyKafka, err)
 	}
 	a.log.Info("kafka: listening", "address", a.kafka.Addr().String())
-	parts.start("kafka", a.site.WhileMember(a.kafka.Run))
+	parts.start(part.Kafka, a.site.WhileMember(a.kafka.Run))
 	return nil
 }
 

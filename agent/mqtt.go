@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/host/process"
+	"cistern/agent/part"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/relay"
@@ -88,7 +89,7 @@ func (a *Agent) startRelay(parts *supervisor) {
 				server.DeliverUnstored(u)
 			}
 		}})
-	parts.start("relay", func(ctx context.Context) error { return a.relay.Run(ctx, a.site.Port.Listener(relay.Protocol)) })
+	parts.start(part.Relay, func(ctx context.Context) error { return a.relay.Run(ctx, a.site.Port.Listener(relay.Protocol)) })
 }
 
 // newSessions returns the store of the MQTT clients' sessions. The caller sets *server before it runs the store.

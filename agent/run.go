@@ -11,6 +11,7 @@ import (
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/listen"
 	"cistern/agent/host/process"
+	"cistern/agent/part"
 	"cistern/firmware/board"
 	"cistern/gossip/base/retry"
 )
@@ -117,21 +118,21 @@ func (a *Agent) room(ctx context.Context, atMost int64) int64 {
 
 // start starts all parts but the servers for operators and devices, which serve starts.
 func (a *Agent) start(parts *supervisor) {
-	parts.start("journal", a.store.Run)
+	parts.start(part.Journal, a.store.Run)
 	a.site.Start(parts.start)
-	parts.start("tables", a.tables.run)
-	parts.start("shares of flash", func(ctx context.Context) error { return a.flashShares.Run(ctx, a.room) })
-	parts.start("retained messages", a.runRetained)
+	parts.start(part.Tables, a.tables.run)
+	parts.start(part.DiskQuotas, func(ctx context.Context) error { return a.flashShares.Run(ctx, a.room) })
+	parts.start(part.Retained, a.runRetained)
 	a.startRelay(parts)
 	a.startGroups(parts)
-	parts.start("clock", a.bootTimes.Run)
+	parts.start(part.Clock, a.bootTimes.Run)
 	a.outbox.Start(parts.start)
 	if a.settings != nil {
-		parts.start("settings", a.settings.Run)
+		parts.start(part.SiteConfig, a.settings.Run)
 	}
 	a.reporter.Start(parts.start)
-	parts.start("watch", a.watch)
-	parts.start("journal check", func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
+	parts.start(part.Watch, a.watch)
+	parts.start(part.JournalCheck, func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
 }
 
 // serve starts the status server, waits for the site, and starts the MQTT server and the readers of external
@@ -140,7 +141,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if err := a.status.Listen(); err != nil {
 		return listen.Explain(listen.KeyHTTP, err)
 	}
-	parts.start("status", a.status.Run)
+	parts.start(part.Status, a.status.Run)
 	a.log.Info("status: listening", "socket", a.status.Socket)
 	if addr := a.status.Addr(); addr != nil {
 		a.log.Info("status: listening", "http", addr.String())
@@ -165,16 +166,16 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 		return err
 	}
 	a.mqtt.Store(server)
-	parts.start("command reader", a.site.WhileMember(a.downlink.Read))
-	parts.start("commands", func(ctx context.Context) error { return a.downlink.Run(ctx, server) })
-	parts.start("sessions", a.sessions.Run)
-	parts.start("audit log", a.audit.Run)
-	parts.start("users", a.userStore.Run)
+	parts.start(part.CommandReader, a.site.WhileMember(a.downlink.Read))
+	parts.start(part.Commands, func(ctx context.Context) error { return a.downlink.Run(ctx, server) })
+	parts.start(part.Sessions, a.sessions.Run)
+	parts.start(part.AuditLog, a.audit.Run)
+	parts.start(part.Users, a.userStore.Run)
 	if a.hasPeers() {
-		parts.start("floating address", a.site.Floating.Run) // it stops after the MQTT server, so that devices get the end of their connections
+		parts.start(part.VirtualIP, a.site.Floating.Run) // it stops after the MQTT server, so that devices get the end of their connections
 	}
-	parts.start("mqtt", a.site.WhileMember(server.Run))
-	parts.start("external brokers", a.site.WhileMember(a.readBrokers))
+	parts.start(part.MQTT, a.site.WhileMember(server.Run))
+	parts.start(part.ExternalBrokers, a.site.WhileMember(a.readBrokers))
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"cistern/agent/part"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/retained"
@@ -99,7 +100,7 @@ func (a *Agent) startSeed(ctx context.Context, parts *supervisor) {
 		return
 	}
 	stored := make(chan struct{})
-	parts.start("retained messages", func(ctx context.Context) error {
+	parts.start(part.Retained, func(ctx context.Context) error {
 		for err := a.storeSeed(ctx, &seed, path); err != nil && ctx.Err() == nil; err = a.storeSeed(ctx, &seed, path) {
 			a.log.Warn("the retained messages of the former broker are not stored yet", "error", err)
 			seed.Replaces = false // devices may connect before the next attempt

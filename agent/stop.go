@@ -9,6 +9,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/health"
 	"cistern/agent/host/process"
+	"cistern/agent/part"
 	"cistern/firmware/board"
 )
 
@@ -34,7 +35,8 @@ type stopOrder struct{ board.Event }
 
 func (o stopOrder) Error() string { return string(o.Kind) }
 
-// stop stops all parts. Parts that write to flash come first, and connections to other gateways last.
+// stop stops all parts, in the stages that package part defines. Parts that write to flash come first, and connections
+// to other gateways last.
 func (a *Agent) stop(parts *supervisor, cause error) error {
 	order, isForBoard := errors.AsType[stopOrder](cause)
 	if !isForBoard && !a.restartsAfter(cause) { // the process ends
@@ -48,11 +50,9 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	a.log.Info("stopping")
 	a.heartbeat.Expect(process.StopMax, "the stop")
 	a.board.Show(board.ShuttingDown)
-	parts.cancel("settings", "status", "mqtt", "kafka", "external brokers", "command reader", "reports") // no more records come in
+	parts.cancelEarly() // no more records come in
 	var errs []error
-	stopServers := func() error {
-		return parts.stop(limits.part, "external brokers", "mqtt", "floating address", "relay", "kafka", "sessions", "command reader", "commands", "retained messages", "reports", "users", "audit log")
-	}
+	stopServers := func() error { return parts.stop(limits.part, part.Servers) }
 	commit := func() error {
 		return within(limits.commit, "the last commit", func() error { a.closeIngest(); return nil })
 	}
@@ -62,7 +62,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 		errs = append(errs, stopServers(), commit())
 	}
 	errs = append(errs, a.handOver(parts, limits))
-	errs = append(errs, parts.stop(limits.part, "settings", "journal check", "board", "watch", "retries", "drain", "clock", "tables", "forwarder", "peer server", "replicas", "journal"))
+	errs = append(errs, parts.stop(limits.part, part.Storage))
 	closeErr := a.closeStore(limits.store)
 	took := time.Since(order.At)
 	if closeErr == nil {
@@ -76,7 +76,8 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 			return health.SavePowerFail(a.config.Gateway.Data, &api.PowerFail{At: order.At, Clean: closeErr == nil, CleanSeconds: took.Seconds()})
 		}))
 	}
-	errs = append(errs, closeErr, parts.stop(normalStop.part), within(normalStop.part, "the site", a.site.Close))
+	// Only the parts of stage part.Final are left.
+	errs = append(errs, closeErr, parts.stopAll(normalStop.part), within(normalStop.part, "the site", a.site.Close))
 	return errors.Join(errs...)
 }
 
@@ -88,11 +89,11 @@ func (a *Agent) restartsAfter(cause error) bool {
 
 // handOver writes the last drain positions to the site, and hands over the partitions that this gateway leads.
 func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
-	drainErr := parts.stop(limits.part, "drain assignments", "drain")
+	drainErr := parts.stop(limits.part, part.Uplink)
 	ctx, cancel := context.WithTimeout(context.Background(), limits.site)
 	defer cancel()
 	a.outbox.Cursors.WriteLast(ctx)
-	siteErr := parts.stop(limits.part, "site")
+	siteErr := parts.stop(limits.part, part.Membership)
 	a.site.Leave(limits.site)
 	return errors.Join(drainErr, siteErr)
 }

@@ -7,17 +7,19 @@ import (
 	"log/slog"
 	"slices"
 	"time"
+
+	"cistern/agent/part"
 )
 
 // supervisor runs the parts of an agent and stops the last one first.
 type supervisor struct {
 	log    *slog.Logger
-	parts  []*part
+	parts  []*runningPart
 	failed chan error // the first part that ended by itself
 }
 
-type part struct {
-	name   string
+type runningPart struct {
+	id     part.ID
 	cancel context.CancelFunc
 	done   chan struct{}
 	err    error // once done is closed
@@ -31,9 +33,9 @@ func newSupervisor(log *slog.Logger) *supervisor {
 var errEnded = errors.New("ended by itself")
 
 // start runs a part until stop.
-func (s *supervisor) start(name string, run func(context.Context) error) {
+func (s *supervisor) start(id part.ID, run func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
-	p := &part{name: name, cancel: cancel, done: make(chan struct{})}
+	p := &runningPart{id: id, cancel: cancel, done: make(chan struct{})}
 	s.parts = append(s.parts, p)
 	go func() {
 		p.err = run(ctx)
@@ -47,25 +49,44 @@ func (s *supervisor) start(name string, run func(context.Context) error) {
 			err = errEnded
 		}
 		select {
-		case s.failed <- fmt.Errorf("%s: %w", name, err):
+		case s.failed <- fmt.Errorf("%s: %w", id, err):
 		default: // later failures may be a result of the first
 		}
 	}()
 }
 
-// stop stops the parts with these names, or all, one after the other, the last one first. If a part does not end within
-// limit, stop goes on with the next one, and returns an error in the end.
-func (s *supervisor) stop(limit time.Duration, names ...string) error {
+// cancelEarly cancels the parts that bring in new work, and does not wait for them.
+func (s *supervisor) cancelEarly() {
+	for _, p := range s.parts {
+		if p.id.CancelEarly() {
+			p.cancel()
+		}
+	}
+}
+
+// stop stops the parts of a stage.
+func (s *supervisor) stop(limit time.Duration, stage part.Stage) error {
+	return s.stopMatching(limit, func(id part.ID) bool { return id.Stage() == stage })
+}
+
+// stopAll stops all parts that still run.
+func (s *supervisor) stopAll(limit time.Duration) error {
+	return s.stopMatching(limit, func(part.ID) bool { return true })
+}
+
+// stopMatching stops the matching parts one at a time, in the reverse order of their start. If a part does not end within
+// limit, it continues with the next one, and returns an error at the end.
+func (s *supervisor) stopMatching(limit time.Duration, matches func(part.ID) bool) error {
 	var errs []error
-	var left []*part
+	var left []*runningPart
 	for _, p := range slices.Backward(s.parts) {
-		if len(names) > 0 && !slices.Contains(names, p.name) {
+		if !matches(p.id) {
 			left = append(left, p)
 			continue
 		}
 		if err := p.stop(limit); err != nil {
-			s.log.Error("stopping", "part", p.name, "error", err)
-			errs = append(errs, fmt.Errorf("stopping %s: %w", p.name, err))
+			s.log.Error("stopping", "part", p.id.String(), "error", err)
+			errs = append(errs, fmt.Errorf("stopping %s: %w", p.id, err))
 		}
 	}
 	slices.Reverse(left)
@@ -73,16 +94,7 @@ func (s *supervisor) stop(limit time.Duration, names ...string) error {
 	return errors.Join(errs...)
 }
 
-// cancel cancels the parts with these names, and does not wait for them.
-func (s *supervisor) cancel(names ...string) {
-	for _, p := range s.parts {
-		if slices.Contains(names, p.name) {
-			p.cancel()
-		}
-	}
-}
-
-func (p *part) stop(limit time.Duration) error {
+func (p *runningPart) stop(limit time.Duration) error {
 	select {
 	case <-p.done:
 		return nil // it ended by itself: failed has its error

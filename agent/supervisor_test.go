@@ -9,19 +9,21 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/agent/part"
 )
 
 func TestSupervisorStopsLastPartFirst(t *testing.T) {
 	s := newSupervisor(slog.New(slog.DiscardHandler))
 	var ended []string // without a lock, since the parts end one after the other
-	for _, name := range []string{"journal", "drain", "mqtt"} {
-		s.start(name, func(ctx context.Context) error {
+	for _, id := range []part.ID{part.Journal, part.Drain, part.MQTT} {
+		s.start(id, func(ctx context.Context) error {
 			<-ctx.Done()
-			ended = append(ended, name)
+			ended = append(ended, id.String())
 			return ctx.Err()
 		})
 	}
-	if err := s.stop(time.Minute); err != nil {
+	if err := s.stopAll(time.Minute); err != nil {
 		t.Fatal(err)
 	}
 	if want := []string{"mqtt", "drain", "journal"}; !slices.Equal(ended, want) {
@@ -36,12 +38,12 @@ func TestSupervisorReportsFirstFailure(t *testing.T) {
 		"drain: ended by itself": func(context.Context) error { return nil },
 	} {
 		s := newSupervisor(slog.New(slog.DiscardHandler))
-		s.start("journal", func(ctx context.Context) error { <-ctx.Done(); return nil })
-		s.start("drain", run)
+		s.start(part.Journal, func(ctx context.Context) error { <-ctx.Done(); return nil })
+		s.start(part.Drain, run)
 		if err := <-s.failed; err.Error() != want {
 			t.Errorf("got %v, want %s", err, want)
 		}
-		if err := s.stop(time.Minute); err != nil {
+		if err := s.stopAll(time.Minute); err != nil {
 			t.Errorf("stop: %v", err)
 		}
 	}
@@ -52,10 +54,10 @@ func TestSupervisorSkipsHangingPart(t *testing.T) {
 		s := newSupervisor(slog.New(slog.DiscardHandler))
 		release := make(chan struct{})
 		saved := false
-		s.start("journal", func(ctx context.Context) error { <-ctx.Done(); saved = true; return nil })
-		s.start("mqtt", func(context.Context) error { <-release; return nil })
+		s.start(part.Journal, func(ctx context.Context) error { <-ctx.Done(); saved = true; return nil })
+		s.start(part.MQTT, func(context.Context) error { <-release; return nil })
 		began := time.Now()
-		err := s.stop(10 * time.Second)
+		err := s.stopAll(10 * time.Second)
 		if want := "stopping mqtt: it did not stop within 10s"; err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
 		}
@@ -68,9 +70,31 @@ func TestSupervisorSkipsHangingPart(t *testing.T) {
 
 func TestSupervisorReturnsStopErrors(t *testing.T) {
 	s := newSupervisor(slog.New(slog.DiscardHandler))
-	s.start("drain", func(ctx context.Context) error { <-ctx.Done(); return errors.New("cursor not saved") })
+	s.start(part.Drain, func(ctx context.Context) error { <-ctx.Done(); return errors.New("cursor not saved") })
 	const want = "stopping drain: cursor not saved"
-	if err := s.stop(time.Minute); err == nil || err.Error() != want {
+	if err := s.stopAll(time.Minute); err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
+}
+
+func TestSupervisorStopsOneStage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSupervisor(slog.New(slog.DiscardHandler))
+		ended := make(chan part.ID, 4)
+		for _, id := range []part.ID{part.Relay, part.Drain, part.Status, part.Sessions} {
+			s.start(id, func(ctx context.Context) error { <-ctx.Done(); ended <- id; return nil })
+		}
+		s.cancelEarly()
+		synctest.Wait()
+		if err := s.stop(time.Minute, part.Servers); err != nil {
+			t.Fatal(err)
+		}
+		if err := s.stopAll(time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		got := []part.ID{<-ended, <-ended, <-ended, <-ended}
+		if want := []part.ID{part.Status, part.Sessions, part.Relay, part.Drain}; !slices.Equal(got, want) {
+			t.Errorf("ended %v, want %v", got, want)
+		}
+	})
 }

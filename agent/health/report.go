@@ -7,7 +7,6 @@
 package health
 
 import (
-	"context"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -19,6 +18,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/host/clock"
+	"cistern/agent/part"
 	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/downlink"
@@ -122,10 +122,10 @@ func New(c Config) *Reporter {
 }
 
 // Start calls start for each part of the reporter. Each runs until its context ends.
-func (r *Reporter) Start(start func(name string, run func(context.Context) error)) {
+func (r *Reporter) Start(start part.StartFunc) {
 	r.cfg.Incidents.Restore(r.storedIncidents())
-	start("reports", r.Reports.run)
-	start("board", r.inspectBoard)
+	start(part.Reports, r.Reports.run)
+	start(part.Board, r.inspectBoard)
 }
 
 // Poll has to be called every few seconds. It updates the warnings and the LED, and has a report sent if they have changed.

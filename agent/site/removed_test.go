@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"cistern/agent/config"
+	"cistern/agent/part"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
@@ -47,7 +48,7 @@ func TestOldImageIsNoRemoval(t *testing.T) {
 	}
 	var running sync.WaitGroup
 	t.Cleanup(func() { running.Wait(); s.Close() })
-	s.Start(func(_ string, run func(context.Context) error) { running.Go(func() { run(t.Context()) }) })
+	s.Start(func(_ part.ID, run func(context.Context) error) { running.Go(func() { run(t.Context()) }) })
 	if err := s.Await(await.Context(t)); err != nil {
 		t.Fatal(err)
 	}

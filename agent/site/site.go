@@ -15,6 +15,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/host/listen"
+	"cistern/agent/part"
 	"cistern/agent/site/invite"
 	"cistern/bridge/kafka/peer"
 	"cistern/gossip"
@@ -274,28 +275,28 @@ func override[T comparable](value *T, by T) {
 }
 
 // Start calls start for each part of the site. Each runs until its context ends.
-func (s *Site) Start(start func(name string, run func(context.Context) error)) {
+func (s *Site) Start(start part.StartFunc) {
 	if s.IsAlone() {
-		start("replicas", s.Replicas.Run)
-		start("forwarder", s.Forward.Run)
-		start("site", s.runAlone)
+		start(part.Replicas, s.Replicas.Run)
+		start(part.Forwarder, s.Forward.Run)
+		start(part.Site, s.runAlone)
 		return
 	}
-	start("site port", s.Port.Run)
-	start("quorum", s.runQuorum)
-	start("gossip", s.Gossip.Run)
-	start("keeper", s.keeper.Run)
-	start("peers", s.peers.Run)
-	start("replicas", s.Replicas.Run)
-	start("peer server", func(ctx context.Context) error {
+	start(part.SitePort, s.Port.Run)
+	start(part.Quorum, s.runQuorum)
+	start(part.Gossip, s.Gossip.Run)
+	start(part.Keeper, s.keeper.Run)
+	start(part.Peers, s.peers.Run)
+	start(part.Replicas, s.Replicas.Run)
+	start(part.PeerServer, func(ctx context.Context) error {
 		return s.server.Serve(ctx, peerListener{s.Port.Listener(peer.Protocol), s.peerClosed})
 	})
-	start("forwarder", s.Forward.Run)
-	start("site", s.run)
-	start("addresses", s.remember)
-	start("card", s.reportStalls)
-	start("links", s.reportLinks)
-	start("losses", s.reportLosses)
+	start(part.Forwarder, s.Forward.Run)
+	start(part.Site, s.run)
+	start(part.Addresses, s.remember)
+	start(part.DiskStalls, s.reportStalls)
+	start(part.Links, s.reportLinks)
+	start(part.Losses, s.reportLosses)
 }
 
 // runQuorum runs the quorum. If raft does not stop in time that is no error, since all agreed changes are on flash.

@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/part"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
@@ -126,14 +127,14 @@ func (o *Outbox) openDrain() error {
 }
 
 // Start calls start for each part of the outbox. Each runs until its context ends.
-func (o *Outbox) Start(start func(name string, run func(context.Context) error)) {
-	start("orphaned logs", o.Orphans.Run)
+func (o *Outbox) Start(start part.StartFunc) {
+	start(part.OrphanedLogs, o.Orphans.Run)
 	if o.Drain == nil {
 		return
 	}
-	start("drain", o.Drain.Run)
-	start("retries", o.retryQuarantined)
-	start("drain assignments", o.Cursors.Run)
+	start(part.Drain, o.Drain.Run)
+	start(part.Retries, o.retryQuarantined)
+	start(part.DrainAssignments, o.Cursors.Run)
 }
 
 // Poll has to be called every few seconds. It lets the limiter notice a new hour or day, and watches the link and the backlog.

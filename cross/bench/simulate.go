@@ -17,6 +17,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/host/process"
+	"cistern/agent/part"
 	"cistern/agent/site"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
@@ -195,10 +196,10 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 	if err != nil {
 		return nil, err
 	}
-	start := func(name string, run func(context.Context) error) {
-		go func() { fail(fmt.Errorf("%s has ended: %v", name, run(ctx))) }()
+	start := func(id part.ID, run func(context.Context) error) {
+		go func() { fail(fmt.Errorf("%s has ended: %v", id, run(ctx))) }()
 	}
-	start("journal", w.store.Run)
+	start(part.Journal, w.store.Run)
 	member.Start(start)
 	w.Journal = member.Forward
 	w.ingest = ingest.New(ingest.Config{Journal: w, Logger: log})
