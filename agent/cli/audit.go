@@ -12,6 +12,7 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 
@@ -74,7 +75,7 @@ func showAuditRecord(w io.Writer, r *audit.Record) error {
 		details, _ := json.Marshal(r.Details) // it was JSON before
 		line += "  " + string(details)
 	}
-	_, err := fmt.Fprintln(w, printable(line))
+	_, err := fmt.Fprintln(w, human.Printable(line))
 	return err
 }
 

@@ -55,7 +55,7 @@ func newBackup() *cobra.Command {
 		if err := errors.Join(b.Write(f), f.Sync(), f.Close()); err != nil {
 			return errors.Join(err, os.Remove(path))
 		}
-		return writeLine(c.OutOrStdout(), "%s has the configuration of %s, %s and %s. It has secrets: keep it safe.", path, printable(b.Manifest.Site),
+		return writeLine(c.OutOrStdout(), "%s has the configuration of %s, %s and %s. It has secrets: keep it safe.", path, human.Printable(b.Manifest.Site),
 			human.Plural(len(b.Config.Files), "file"), human.Plural(len(users.Parse("", b.Users).Names()), "user"))
 	})
 }
@@ -126,7 +126,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	}
 	printUserChanges(out, hashes)
 	if from := want.Manifest.Site; from != current.Manifest.Site {
-		writeLine(out, "The backup is of the site %s, and this one keeps its name %s.", printable(from), printable(current.Manifest.Site))
+		writeLine(out, "The backup is of the site %s, and this one keeps its name %s.", human.Printable(from), human.Printable(current.Manifest.Site))
 	}
 	if err := confirmOnTerminal(c, "Restore this on all gateways?"); err != nil {
 		return err
@@ -187,7 +187,7 @@ func printUserChanges(w io.Writer, hashes map[string]string) {
 			names = append(names[:most], fmt.Sprintf("and %d more", rest))
 		}
 		if len(names) > 0 {
-			writeLine(w, "%s: %s", title, printable(strings.Join(names, ", ")))
+			writeLine(w, "%s: %s", title, human.Printable(strings.Join(names, ", ")))
 		}
 	}
 	list("Users that get the password of the backup", set)

@@ -76,7 +76,7 @@ func boardLines(t *pairs, b *api.Board) {
 	}
 	var about []string
 	if b.Model != "" {
-		about = append(about, printable(b.Model))
+		about = append(about, human.Printable(b.Model))
 	}
 	if celsius := b.Hottest(); celsius > 0 {
 		about = append(about, fmt.Sprintf("%.0f °C", celsius))
@@ -102,7 +102,7 @@ func boardLines(t *pairs, b *api.Board) {
 }
 
 func cardLine(d *board.Disk) string {
-	line := strings.TrimSpace(d.Device+" "+strings.TrimPrefix(d.Kind, board.Other)+" "+printable(d.Name)) + ", " + human.Bytes(d.Bytes)
+	line := strings.TrimSpace(d.Device+" "+strings.TrimPrefix(d.Kind, board.Other)+" "+human.Printable(d.Name)) + ", " + human.Bytes(d.Bytes)
 	if d.WriteProtected {
 		line += ", write-protected"
 	}

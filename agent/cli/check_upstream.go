@@ -57,7 +57,9 @@ func showUpstream(b *strings.Builder, p colors, r *preflight.Report) {
 	}
 	indent := resultWidth + subjectWidth + 2
 	newLine := "\n" + strings.Repeat(" ", indent)
-	wrapped := func(text string) string { return strings.Join(wrap(printable(text), screenWidth-indent), newLine) }
+	wrapped := func(text string) string {
+		return strings.Join(wrap(human.Printable(text), screenWidth-indent), newLine)
+	}
 	paint := [...]func(string) string{preflight.OK: p.green, preflight.Unknown: p.dim, preflight.Warning: p.yellow, preflight.Failed: p.red}
 	for _, f := range r.Findings {
 		subject := fmt.Sprintf("%-*s  ", subjectWidth, f.Subject)
@@ -71,7 +73,7 @@ func showUpstream(b *strings.Builder, p colors, r *preflight.Report) {
 		b.WriteByte('\n')
 	}
 	b.WriteByte('\n')
-	for _, line := range wrap("Guarantee: "+printable(r.Guarantee), screenWidth) {
+	for _, line := range wrap("Guarantee: "+human.Printable(r.Guarantee), screenWidth) {
 		fmt.Fprintln(b, p.bold(line))
 	}
 }

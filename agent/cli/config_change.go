@@ -16,6 +16,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/human"
 )
 
 // configCommand is a command that changes the site config.
@@ -172,9 +173,9 @@ func (ch *configChange) describe(ctx context.Context, p colors) string {
 	gateways := api.GatewaysFunc(func(name string) (*api.Client, error) { return ch.client.Of(name), nil })
 	for _, r := range api.Ask(gateways, ch.site.Alive, func(c *api.Client) (config.Layers, error) { return c.Layers(ctx) }) {
 		if r.Err != nil {
-			text += fmt.Sprintf("The changes on %s are not known: %s\n", printable(r.Gateway), printable(r.Err.Error()))
+			text += fmt.Sprintf("The changes on %s are not known: %s\n", human.Printable(r.Gateway), human.Printable(r.Err.Error()))
 		} else if other := ch.diff(r.Answer); !slices.Equal(changedLines(other), changedLines(own)) {
-			text += fmt.Sprintf("%s has another config. Its changes are:\n%s", printable(r.Gateway), cmp.Or(paintDiff(other, p), "none\n"))
+			text += fmt.Sprintf("%s has another config. Its changes are:\n%s", human.Printable(r.Gateway), cmp.Or(paintDiff(other, p), "none\n"))
 		}
 	}
 	return text

@@ -92,9 +92,9 @@ func readShownConfig(ctx context.Context, gateway *gatewayFlags, of string) (*sh
 
 func originOf(o config.Option) string {
 	if o.Written != nil {
-		return printable(o.Origin) + ", from " + config.FormatValue(o.Written)
+		return human.Printable(o.Origin) + ", from " + config.FormatValue(o.Written)
 	}
-	return printable(o.Origin)
+	return human.Printable(o.Origin)
 }
 
 // writeHeader writes the revision of the site config, and the gateways that don't run it, as comments.
@@ -115,7 +115,7 @@ func (s *shownConfig) writeHeader(b *strings.Builder) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
 		if r := s.Reports[name]; r.Revision != revision || r.Phase != siteconfig.Running {
-			fmt.Fprintf(b, "# %s %s\n", printable(name), describeReport(r))
+			fmt.Fprintf(b, "# %s %s\n", human.Printable(name), describeReport(r))
 		}
 	}
 }
@@ -127,7 +127,7 @@ func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 		text = s.Confirmed.Text
 	}
 	for line := range strings.Lines(text) {
-		b.WriteString(printable(strings.TrimSuffix(line, "\n")) + "\n")
+		b.WriteString(human.Printable(strings.TrimSuffix(line, "\n")) + "\n")
 	}
 }
 
@@ -141,16 +141,16 @@ func describeReport(r siteconfig.Report) string {
 	}
 	text = fmt.Sprintf(text, r.Revision)
 	if r.Reason != "" {
-		text += ": " + printable(human.OneLine(r.Reason))
+		text += ": " + human.Printable(human.OneLine(r.Reason))
 	}
 	return text
 }
 
 // describeOutcome returns the state of a change through the centre.
 func describeOutcome(o siteconfig.Outcome) string {
-	text := fmt.Sprintf("revision %d is %s", o.Revision, printable(o.State))
+	text := fmt.Sprintf("revision %d is %s", o.Revision, human.Printable(o.State))
 	if o.Reason != "" {
-		text += ": " + printable(human.OneLine(o.Reason))
+		text += ": " + human.Printable(human.OneLine(o.Reason))
 	}
 	return text
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
+
+	"cistern/gossip/base/human"
 )
 
 // answerMax is the largest answer that is read, in bytes.
@@ -38,7 +40,7 @@ func confirm(c *cobra.Command, word string) error {
 	case "":
 		return withHint(errors.New("nothing was changed"), "type the word, or add --yes")
 	}
-	return withHint(errors.New("nothing was changed"), fmt.Sprintf("%q is not %s", printable(line), word))
+	return withHint(errors.New("nothing was changed"), fmt.Sprintf("%q is not %s", human.Printable(line), word))
 }
 
 // confirmOnTerminal asks a question about a change that can be undone, unless the command has --yes or runs in a script.

@@ -70,10 +70,10 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 		if !d.Seen.IsZero() {
 			seen = human.Age(max(0, time.Since(d.Seen)))
 		}
-		name := orDash(printable(d.Client))
+		name := orDash(human.Printable(d.Client))
 		cells := []string{name, state, orDash(d.Gateway), orDash(d.Address), seen, rate, qosText(d.QoS)}
 		if wide {
-			cells = append(cells, orDash(printable(d.User)), messages)
+			cells = append(cells, orDash(human.Printable(d.User)), messages)
 		} else {
 			cells[0], cells[2] = clip(cells[0], clientMax), clip(cells[2], gatewayMax)
 		}
@@ -112,7 +112,7 @@ func refusal(d *api.Device) string {
 	if d.Refused == "" {
 		return ""
 	}
-	return "refused " + human.Plural(d.RefusedCount, "time") + ": " + printable(d.Refused)
+	return "refused " + human.Plural(d.RefusedCount, "time") + ": " + human.Printable(d.Refused)
 }
 
 const devicesForgetHelp = `Forget ends the sessions of all users with a client id, at all gateways of the
@@ -135,6 +135,6 @@ func newDevicesForget() *cobra.Command {
 		if err := api.ForgetDevice.Send(c.Context(), client, api.DeviceOrder{Client: args[0]}); err != nil {
 			return err
 		}
-		return printf(c, "%s is forgotten\n", printable(args[0]))
+		return printf(c, "%s is forgotten\n", human.Printable(args[0]))
 	})
 }

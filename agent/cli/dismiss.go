@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/human"
 )
 
 const dismissHelp = `Dismiss ends the warnings about records that were lost, may have been lost or
@@ -35,7 +36,7 @@ func newDismiss() *cobra.Command {
 			return nil
 		}
 		for _, w := range r.Warnings {
-			writeLine(c.OutOrStdout(), "%s: %s", printable(w.Title), printable(w.Detail))
+			writeLine(c.OutOrStdout(), "%s: %s", human.Printable(w.Title), human.Printable(w.Detail))
 		}
 		if err := confirm(c, "dismiss"); err != nil {
 			return err
@@ -45,7 +46,7 @@ func newDismiss() *cobra.Command {
 		}
 		writeLine(c.OutOrStdout(), "dismissed")
 		if len(r.Missed) > 0 {
-			writeLine(c.OutOrStdout(), "not reached, and may warn again: %s", printable(strings.Join(r.Missed, ", ")))
+			writeLine(c.OutOrStdout(), "not reached, and may warn again: %s", human.Printable(strings.Join(r.Missed, ", ")))
 		}
 		return nil
 	}))

@@ -206,7 +206,7 @@ func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 		t.add("mode", mode)
 	}
 	for _, f := range d.Uplink.Fallbacks {
-		t.add("fallback", printable(f.Name+": "+f.Detail))
+		t.add("fallback", human.Printable(f.Name+": "+f.Detail))
 	}
 	if d.Uplink.Pacing != nil {
 		t.add("pacing", pacingLine(d.Uplink.Pacing, time.Now()))
@@ -241,7 +241,7 @@ func quarantineLine(a *api.Quarantine) string {
 	for _, r := range a.Retries {
 		one := fmt.Sprintf("%s of %s (%s)", human.Count(r.Records), r.Partition, r.State)
 		if r.Error != "" {
-			one = fmt.Sprintf("%s of %s (%s: %s)", human.Count(r.Records), r.Partition, r.State, printable(r.Error))
+			one = fmt.Sprintf("%s of %s (%s: %s)", human.Count(r.Records), r.Partition, r.State, human.Printable(r.Error))
 		}
 		retries = append(retries, one)
 	}
@@ -306,7 +306,7 @@ func drainNote(_ *api.Document, r *partitionJSON) string {
 		}
 	}
 	if r.Reason != "" {
-		notes = append(notes, printable(r.Reason))
+		notes = append(notes, human.Printable(r.Reason))
 	}
 	return strings.Join(notes, "; ")
 }
@@ -317,7 +317,7 @@ func modeLine(u *drain.Uplink) string {
 		line += ", " + u.Mode
 	}
 	if u.ModeWhy != "" {
-		line += ": " + printable(u.ModeWhy)
+		line += ": " + human.Printable(u.ModeWhy)
 	}
 	return line
 }

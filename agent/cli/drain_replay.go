@@ -183,7 +183,7 @@ func showReplay(b *strings.Builder, _ colors, r *replayResult) {
 		b.WriteString("possible duplicates: some records were sent again after a failure, and the upstream may already have had them\n")
 	}
 	for _, problem := range r.Problems {
-		fmt.Fprintf(b, "failed: %s\n", printable(problem))
+		fmt.Fprintf(b, "failed: %s\n", human.Printable(problem))
 	}
 }
 
@@ -206,7 +206,7 @@ const (
 func (m *replayMeter) show(p *api.ReplayProgress, now time.Time) {
 	if p.Waiting != m.waiting && p.Waiting != "" {
 		m.clear()
-		writeLine(m.out, "waiting: %s", printable(p.Waiting))
+		writeLine(m.out, "waiting: %s", human.Printable(p.Waiting))
 	}
 	m.waiting = p.Waiting
 	if m.lastLine.IsZero() {

@@ -163,7 +163,7 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source, disk vfs.FS) err
 			writeLine(out, "note: this gateway sent %s offsets %d to %d meanwhile: an import skips them", p.ID(), d.FirstOffset, d.LastOffset)
 		}
 		for _, l := range p.Lost {
-			writeLine(out, "lost: %s offsets %d to %d: %s", p.ID(), l.FirstOffset, l.LastOffset, printable(l.Cause))
+			writeLine(out, "lost: %s offsets %d to %d: %s", p.ID(), l.FirstOffset, l.LastOffset, human.Printable(l.Cause))
 		}
 	}
 	if first := m.Partitions[0]; first.SiteOnly || first.Stream == metadata.RefusedStream {

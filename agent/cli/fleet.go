@@ -218,7 +218,7 @@ func (f *fleetCommand) show(w io.Writer, v *fleet.View, screen bool) error {
 	case f.json:
 		return writeJSON(w, v)
 	case f.watch && !screen: // one line each time
-		_, err := fmt.Fprintf(w, "%s  %s\n", v.Time.Local().Format(time.TimeOnly), printable(v.Summary.Text))
+		_, err := fmt.Fprintf(w, "%s  %s\n", v.Time.Local().Format(time.TimeOnly), human.Printable(v.Summary.Text))
 		return err
 	}
 	var b strings.Builder

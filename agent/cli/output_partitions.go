@@ -66,7 +66,7 @@ var cells = map[string]func(p *partitionJSON) string{
 	"HW":         func(p *partitionJSON) string { return human.Count(p.HighWatermark) },
 	"END":        func(p *partitionJSON) string { return human.Count(p.EndOffset) },
 	"NEXT":       func(p *partitionJSON) string { return human.Count(p.Cursor) },
-	"TARGET":     func(p *partitionJSON) string { return printable(p.Target) },
+	"TARGET":     func(p *partitionJSON) string { return human.Printable(p.Target) },
 	"WAITING":    func(p *partitionJSON) string { return human.Count(p.Backlog.Records) },
 	"SIZE":       func(p *partitionJSON) string { return human.Bytes(p.Backlog.Bytes) },
 	"OLDEST":     func(p *partitionJSON) string { return human.Seconds(p.Backlog.OldestSeconds) },
@@ -150,7 +150,7 @@ func unreportedReason(d *api.Document, p *partitionJSON) string {
 	if slices.ContainsFunc(d.Health, hasReason) {
 		return ""
 	}
-	return printable(p.Reason)
+	return human.Printable(p.Reason)
 }
 
 // partitionTitle returns the name of a partition for people. Logs of parked batches, and orphaned

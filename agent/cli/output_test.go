@@ -21,17 +21,6 @@ func TestRowsShareANote(t *testing.T) {
 	}
 }
 
-func TestPrintableEscapesControlCharacters(t *testing.T) {
-	for in, want := range map[string]string{
-		`{"c":1}`: `{"c":1}`, "grün\t": "grün\t", "a\x1b[2Jb": `a\x1b[2Jb`, "a\nb": `a\nb`, "\xff": `\xff`,
-		"\u202e\"x\"": `\u202e"x"`, "\u009b": `\u009b`,
-	} {
-		if got := printable(in); got != want {
-			t.Errorf("%q: got %q, want %q", in, got, want)
-		}
-	}
-}
-
 func TestTableAlignsColumns(t *testing.T) {
 	var tab table
 	tab.row("NAME", "N")

@@ -29,7 +29,7 @@ func (c colors) of(severity api.Severity, s string) string {
 
 // showVerdict prints the verdict, the way of the messages, and the problems.
 func showVerdict(b *strings.Builder, p colors, v *fleet.View) {
-	for _, line := range wrap(printable(v.Summary.Text), screenWidth) {
+	for _, line := range wrap(human.Printable(v.Summary.Text), screenWidth) {
 		fmt.Fprintln(b, p.bold(p.of(v.Summary.Severity, line)))
 	}
 	if len(v.Gateways) > 0 {
@@ -55,18 +55,18 @@ func showWay(b *strings.Builder, p colors, w *fleet.Way) {
 	fmt.Fprintf(b, "\n%s %s %s %s %s\n", p.of(w.Devices.Severity, w.Devices.Text), link(w.In), p.of(w.Gateways.Severity, w.Gateways.Text), link(w.Out), p.of(w.Centre.Severity, centre))
 	writeLine(b, "messages: %s in, %s, %s out", w.In.Text, w.Gateways.Note, w.Out.Text)
 	if w.Buffer != "" {
-		writeLine(b, "%s", printable(w.Buffer))
+		writeLine(b, "%s", human.Printable(w.Buffer))
 	}
 }
 
 // showProblem prints a problem with its facts, its consequences and its cure.
 func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
 	mark := map[api.Severity]string{api.Failing: "error:", api.Warn: "warning:", api.Info: "note:"}[problem.Severity]
-	headline := strings.Join(wrap(printable(problem.Headline), screenWidth-len(mark)-1), "\n    ")
+	headline := strings.Join(wrap(human.Printable(problem.Headline), screenWidth-len(mark)-1), "\n    ")
 	fmt.Fprintf(b, "\n%s %s\n", p.of(problem.Severity, mark), p.bold(headline))
 	indent := func(style func(string) string, texts ...string) {
 		for _, text := range texts {
-			for _, line := range wrap(printable(text), screenWidth-4) {
+			for _, line := range wrap(human.Printable(text), screenWidth-4) {
 				fmt.Fprintf(b, "    %s\n", style(line))
 			}
 		}
@@ -85,7 +85,7 @@ func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
 	}
 	indent(p.dim, problem.Advice)
 	if problem.Command != "" {
-		fmt.Fprintf(b, "    $ %s\n", printable(problem.Command))
+		fmt.Fprintf(b, "    $ %s\n", human.Printable(problem.Command))
 	}
 }
 
@@ -148,7 +148,7 @@ func showSites(b *strings.Builder, sites []fleet.Site) {
 		if s.Summary.IsWell {
 			state = "ok"
 		}
-		t.row(clip(printable(s.Name), siteMax), human.Count(s.Devices), human.Count(s.Backlog.Records), s.Buffer.Text, printable(state))
+		t.row(clip(human.Printable(s.Name), siteMax), human.Count(s.Devices), human.Count(s.Backlog.Records), s.Buffer.Text, human.Printable(state))
 	}
 	t.write(b)
 	if len(sites) > sitesMax {
@@ -177,7 +177,7 @@ var gatewayColumns = []gatewayColumn{
 	{"IN/S", true, false, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Rate(r.Rates.Received) }},
 	{"OUT/S", true, false, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Rate(r.Rates.Drained) }},
 	{"BYTES/S", true, false, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Bytes(int64(r.Rates.DrainedBytes)) }},
-	{"UPLINK", false, true, true, func(_ *fleet.Gateway, r *api.Report) string { return printable(r.Uplink) }},
+	{"UPLINK", false, true, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Printable(r.Uplink) }},
 	{"SEEN", true, false, false, func(g *fleet.Gateway, _ *api.Report) string { return human.Seconds(g.SeenSeconds) }},
 	{"FREE", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Bytes(r.FreeBytes) }},
 	{"CARD", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return numberText(r.CardLifeUsed, "%") }},
@@ -208,9 +208,9 @@ func showGateways(b *strings.Builder, v *fleet.View, wide bool) {
 	t.row(header...)
 	for i := range v.Gateways {
 		g := &v.Gateways[i]
-		row := []string{printable(g.Name), g.StateText}
+		row := []string{human.Printable(g.Name), g.StateText}
 		if v.Site == "" {
-			row[0] = printable(g.Site + "/" + g.Name)
+			row[0] = human.Printable(g.Site + "/" + g.Name)
 		}
 		for _, c := range columns {
 			cell := ""
@@ -235,7 +235,7 @@ func numberText(n *float64, unit string) string {
 func shortVersion(version string) string {
 	version, _, _ = strings.Cut(version, " ")
 	version, _, _ = strings.Cut(version, ".g")
-	return printable(version)
+	return human.Printable(version)
 }
 
 // versionCounts returns the number of gateways with each version, the most frequent first.
@@ -243,7 +243,7 @@ func versionCounts(v *fleet.View) string {
 	counts := map[string]int{}
 	for i := range v.Gateways {
 		if r := v.Gateways[i].Report; r != nil {
-			counts[printable(r.Software)]++
+			counts[human.Printable(r.Software)]++
 		}
 	}
 	versions := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {

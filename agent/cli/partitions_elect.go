@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 
@@ -91,9 +92,9 @@ func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.
 			o.Unclean = false
 		} else {
 			leader := cmp.Or(a.Leader, "the best remaining gateway")
-			writeLine(c.ErrOrStderr(), "%s will lead %s. Given up: %s.", leader, id, printable(a.GivenUp))
+			writeLine(c.ErrOrStderr(), "%s will lead %s. Given up: %s.", leader, id, human.Printable(a.GivenUp))
 			if a.Reason != "" {
-				writeLine(c.ErrOrStderr(), "%s.", printable(a.Reason))
+				writeLine(c.ErrOrStderr(), "%s.", human.Printable(a.Reason))
 			}
 			if err := confirm(c, id.String()); err != nil {
 				return err
@@ -107,7 +108,7 @@ func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.
 	}
 	line := fmt.Sprintf("%s leads %s now", a.Leader, id)
 	if a.GivenUp != "" {
-		line += "; given up: " + printable(a.GivenUp)
+		line += "; given up: " + human.Printable(a.GivenUp)
 	}
 	return printf(c, "%s\n", line)
 }

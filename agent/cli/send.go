@@ -117,7 +117,7 @@ func (s *sendCommand) run(c *cobra.Command, args []string) error {
 		return err
 	}
 	if cfg.Downlink.Topic != "" && len(cfg.Downlink.Allow) > 0 && !cfg.Downlink.Allows(o.Topic) {
-		fmt.Fprintf(c.ErrOrStderr(), "note: allow in [downlink] of this file has no filter for %s; the site decides\n", printable(o.Topic))
+		fmt.Fprintf(c.ErrOrStderr(), "note: allow in [downlink] of this file has no filter for %s; the site decides\n", human.Printable(o.Topic))
 	}
 	producer, err := openSender(&cfg)
 	if err != nil {
@@ -226,7 +226,7 @@ func (l *receiptLine) follow(ctx context.Context, receipts receiptSource, o *sen
 
 // failureOf returns the error for a final state, or nil if the command was delivered.
 func failureOf(r *downlink.Receipt) error {
-	switch reason := printable(r.Reason); r.State {
+	switch reason := human.Printable(r.Reason); r.State {
 	case downlink.Expired:
 		return &exitError{fmt.Errorf("the command has expired: %s", reason), "", exitRefused}
 	case downlink.Rejected:
@@ -305,5 +305,5 @@ func describeReceipt(r *downlink.Receipt, now time.Time) string {
 	if at.Format(time.DateOnly) != now.Format(time.DateOnly) {
 		layout = time.DateTime
 	}
-	return printable(step) + " " + at.Format(layout)
+	return human.Printable(step) + " " + at.Format(layout)
 }

@@ -28,10 +28,10 @@ func confirmForeign(c *cobra.Command, now *siteconfig.Document, key *operator.Ke
 	w := c.ErrOrStderr()
 	fmt.Fprintln(w, "The settings of this site are not signed with your key. Your change signs all of them:")
 	for line := range strings.Lines(now.Text) {
-		fmt.Fprintln(w, "    "+printable(strings.TrimRight(line, "\n")))
+		fmt.Fprintln(w, "    "+human.Printable(strings.TrimRight(line, "\n")))
 	}
 	for _, name := range slices.Sorted(maps.Keys(now.Files)) {
-		fmt.Fprintf(w, "    file %s, SHA-256 %s\n", printable(name), printable(now.Files[name].SHA256))
+		fmt.Fprintf(w, "    file %s, SHA-256 %s\n", human.Printable(name), human.Printable(now.Files[name].SHA256))
 	}
 	return confirm(c, "sign")
 }
@@ -153,7 +153,7 @@ func notInTime(site *siteconfig.Site, missing []string) string {
 	var all []string
 	for _, name := range missing {
 		if r := site.Reports[name]; r.Reason != "" {
-			name += " (" + printable(human.OneLine(r.Reason)) + ")"
+			name += " (" + human.Printable(human.OneLine(r.Reason)) + ")"
 		}
 		all = append(all, name)
 	}
@@ -167,7 +167,7 @@ func (t *settingsTrial) commitIfHealthy(ctx context.Context) error {
 		return err
 	}
 	if health.Missing != "" {
-		missing := printable(human.OneLine(health.Missing))
+		missing := human.Printable(human.OneLine(health.Missing))
 		t.printWait(missing)
 		return errors.New(missing)
 	}

@@ -98,7 +98,7 @@ func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide
 		}
 		cells := []string{m.Name, m.State, since, human.Count(m.Leads), human.Count(m.Replicas), uplinkState(m), freeFlash(m)}
 		if wide {
-			cells = append(cells, orDash(printable(m.Zone)), orDash(printable(m.Version)), orDash(printable(m.Address)))
+			cells = append(cells, orDash(human.Printable(m.Zone)), orDash(human.Printable(m.Version)), orDash(human.Printable(m.Address)))
 		}
 		t.row(append(cells, strings.Join(memberNotes(m, wide), ", "))...)
 	}
@@ -111,7 +111,7 @@ func uplinkState(m *api.Member) string {
 	if m.State == api.MemberDead || m.State == api.MemberLeft {
 		return "-"
 	}
-	return orDash(printable(m.Uplink))
+	return orDash(human.Printable(m.Uplink))
 }
 
 func freeFlash(m *api.Member) string {
@@ -144,7 +144,7 @@ func memberNotes(m *api.Member, all bool) []string {
 
 // addressLine returns the site's address for devices, and its holder.
 func addressLine(a *vip.Status) string {
-	return printable(a.Address + ", held by " + cmp.Or(a.Holder, "no gateway"))
+	return human.Printable(a.Address + ", held by " + cmp.Or(a.Holder, "no gateway"))
 }
 
 // quorumLine returns the number of gateways that are alive, and the state of the quorum.

@@ -21,6 +21,7 @@ import (
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/human"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -236,7 +237,7 @@ func (i *siteInit) installHere(c *cobra.Command) error {
 		return err
 	}
 	if err := i.adopt(c, client); err != nil {
-		writeLine(out, "Warning: other gateways won't get this one's users or site config yet: %s. `cistern status` says what to run.", printable(err.Error()))
+		writeLine(out, "Warning: other gateways won't get this one's users or site config yet: %s. `cistern status` says what to run.", human.Printable(err.Error()))
 	}
 	return printInvitation(c, client, inviteValid, files[upgrade.PublicFile])
 }

@@ -26,6 +26,7 @@ import (
 	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
 	"cistern/agent/site/invite"
+	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/base/sys"
 	"cistern/gossip/metadata"
@@ -107,7 +108,7 @@ func (j *joining) fetch(ctx context.Context, code invite.Code) (err error) {
 	}
 	for i := range j.offer.Members {
 		m := &j.offer.Members[i]
-		if m.Name = printable(m.Name); m.Self {
+		if m.Name = human.Printable(m.Name); m.Self {
 			j.host = *m
 		}
 	}
@@ -171,7 +172,7 @@ func (j *joining) join(c *cobra.Command, name string) error {
 		writeLine(j.out, "Replaced files are kept as *%s.", formerSuffix)
 	}
 	if others := slices.DeleteFunc(j.notCopied, func(key string) bool { return strings.HasPrefix(key, "gateway.") }); len(others) > 0 {
-		writeLine(j.out, "Not copied, since each gateway has its own: %s. Set them in %s if this one needs them.", printable(strings.Join(others, ", ")), j.path(config.OverlayFile))
+		writeLine(j.out, "Not copied, since each gateway has its own: %s. Set them in %s if this one needs them.", human.Printable(strings.Join(others, ", ")), j.path(config.OverlayFile))
 	}
 	if err := j.inData(&conf, func() error {
 		printSiteAddress(j.out, &conf)

@@ -8,6 +8,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
+	"cistern/gossip/base/human"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -92,7 +93,7 @@ func showKeys(b *strings.Builder, _ colors, s *api.Site) {
 	t.row("GATEWAY", "STATE", "KEYS")
 	for i := range s.Members {
 		m := &s.Members[i]
-		t.row(m.Name, m.State, orDash(printable(m.Keys)))
+		t.row(m.Name, m.State, orDash(human.Printable(m.Keys)))
 	}
 	t.write(b)
 }

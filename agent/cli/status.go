@@ -135,10 +135,10 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	}
 	t.add("uplink", uplinkLine(&d.Uplink))
 	if d.Uplink.Bottleneck != "" {
-		t.add("limit", printable(d.Uplink.Bottleneck))
+		t.add("limit", human.Printable(d.Uplink.Bottleneck))
 	}
 	if p := d.Uplink.Pacing; p != nil && (len(p.Schedule) > 0 || p.DailyBytes > 0) && g.TimeZone != "" {
-		t.add("time zone", printable(g.TimeZone))
+		t.add("time zone", human.Printable(g.TimeZone))
 	}
 	t.add("buffer", bufferLine(&d.Storage))
 	t.add("flash", flashLine(&d.Storage))
@@ -173,7 +173,7 @@ func parkedLine(p api.Parked) string {
 	if p.Records+p.Held == 0 {
 		return "none"
 	}
-	return fmt.Sprintf("%s; oldest %s", printable(p.String()), human.Seconds(p.OldestSeconds))
+	return fmt.Sprintf("%s; oldest %s", human.Printable(p.String()), human.Seconds(p.OldestSeconds))
 }
 
 func backlogLine(b api.Backlog) string {
@@ -210,7 +210,7 @@ func uplinkLine(u *drain.Uplink) string {
 		line += fmt.Sprintf("; up to %s sent twice, %s out of order", human.Count(u.Repeated), human.Count(u.Reordered))
 	}
 	if u.LastError != "" && u.State != drain.UplinkDown { // if it is down, a warning has the error
-		line += "; " + printable(u.LastError)
+		line += "; " + human.Printable(u.LastError)
 	}
 	return line
 }
@@ -228,7 +228,7 @@ func flashLine(s *api.Storage) string {
 }
 
 func budgetLine(s *api.Storage) string {
-	why := ", " + printable(s.WriteBudgetWhy)
+	why := ", " + human.Printable(s.WriteBudgetWhy)
 	line := fmt.Sprintf("%s of writes a day%s", human.Bytes(s.DailyWriteBudget), why)
 	switch {
 	case s.DailyWriteBudget == 0:
@@ -261,7 +261,7 @@ func commandsLine(s *downlink.Status) string {
 	case s.IsReading:
 		line += "; this gateway reads them"
 	case s.Error != "":
-		line += "; " + printable(s.Error)
+		line += "; " + human.Printable(s.Error)
 	}
 	return line
 }
@@ -290,17 +290,17 @@ func sourceLine(s *api.Source, gateway string) string {
 		}
 	}
 	if s.LastRejected != "" {
-		line += "; last rejected: " + printable(s.LastRejected)
+		line += "; last rejected: " + human.Printable(s.LastRejected)
 	}
 	if s.Error != "" {
-		line += "; " + printable(s.Error)
+		line += "; " + human.Printable(s.Error)
 	}
 	for _, f := range s.Subscriptions {
 		switch {
 		case f.Error != "":
-			line += "; " + printable(f.Filter+": "+f.Error)
+			line += "; " + human.Printable(f.Filter+": "+f.Error)
 		case f.Granted && f.QoS == 0:
-			line += "; " + printable(f.Filter+": QoS 0, so messages are lost while the gateway is not connected")
+			line += "; " + human.Printable(f.Filter+": QoS 0, so messages are lost while the gateway is not connected")
 		}
 	}
 	return line

@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/human"
 )
 
 const tailHelp = `Tail prints the records of the running gateway as they are stored. FILTER is an
@@ -101,14 +102,14 @@ func showRecord(w io.Writer, p colors, r *api.TailRecord) error {
 	value := "(null)"
 	switch {
 	case r.Value != nil:
-		value = printable(strings.TrimRight(*r.Value, "\r\n"))
+		value = human.Printable(strings.TrimRight(*r.Value, "\r\n"))
 	case r.ValueBase64 != nil:
 		value = "base64:" + base64.StdEncoding.EncodeToString(r.ValueBase64)
 	}
 	if reason := r.RefusedReason(); reason != "" {
-		value = p.yellow("refused: "+printable(reason)) + "  " + value
+		value = p.yellow("refused: "+human.Printable(reason)) + "  " + value
 	}
 	topic := cmp.Or(r.Topic, "-") // records of Kafka clients may have none
-	_, err := fmt.Fprintf(w, "%s  %s  %s\n", p.dim(r.Time.Local().Format("2006-01-02 15:04:05.000")), p.bold(printable(topic)), value)
+	_, err := fmt.Fprintf(w, "%s  %s  %s\n", p.dim(r.Time.Local().Format("2006-01-02 15:04:05.000")), p.bold(human.Printable(topic)), value)
 	return err
 }

@@ -13,6 +13,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/human"
 )
 
 const updateHelp = `Update installs the Debian package in FILE on a gateway, or on all gateways of
@@ -100,7 +101,7 @@ func (f *updateFlags) run(c *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	up := &updater{name: printable(s.Gateway), client: client, file: file, progress: newProgress(c), dry: f.dry}
+	up := &updater{name: human.Printable(s.Gateway), client: client, file: file, progress: newProgress(c), dry: f.dry}
 	return up.apply(c.Context(), s)
 }
 

@@ -33,16 +33,16 @@ type updater struct {
 func (u *updater) apply(ctx context.Context, s *api.UpdateState) error {
 	switch isTrying := s.Last.Result == upgrade.Trying; {
 	case s.Architecture != u.file.Architecture:
-		return withHint(fmt.Errorf("the package is for %s, and %s needs %s", u.file.Architecture, u.name, printable(s.Architecture)), "use the package for its architecture")
+		return withHint(fmt.Errorf("the package is for %s, and %s needs %s", u.file.Architecture, u.name, human.Printable(s.Architecture)), "use the package for its architecture")
 	case isTrying && s.Last.Version == u.file.Version:
 		return u.awaitResult(ctx, "")
 	case isTrying:
-		return withHint(fmt.Errorf("%s has version %s on trial", u.name, printable(s.Last.Version)), "wait until it is good or was rolled back: `cistern update`")
+		return withHint(fmt.Errorf("%s has version %s on trial", u.name, human.Printable(s.Last.Version)), "wait until it is good or was rolled back: `cistern update`")
 	case s.Version == u.file.Version:
 		u.progress.printLine("%s runs this version already", u.name)
 		return nil
 	}
-	u.progress.printLine("%s runs version %s", u.name, printable(s.Version))
+	u.progress.printLine("%s runs version %s", u.name, human.Printable(s.Version))
 	if u.dry {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (u *updater) apply(ctx context.Context, s *api.UpdateState) error {
 	err := u.file.send(ctx, u.client, s.Package, meter)
 	meter.end()
 	if err != nil {
-		return withHint(fmt.Errorf("%s: %w", u.name, err), "the gateway continues with version "+printable(s.Version))
+		return withHint(fmt.Errorf("%s: %w", u.name, err), "the gateway continues with version "+human.Printable(s.Version))
 	}
 	u.progress.printLine("%s: the package is verified", u.name)
 	before := new(api.Flow)
@@ -85,7 +85,7 @@ func (u *updater) awaitResult(called context.Context, formerID string) error {
 			u.progress.printLine("%s: good: it runs version %s", u.name, u.file.Version)
 			return nil
 		case s.Last.Result != upgrade.Trying:
-			return withHint(fmt.Errorf("%s went back to version %s: %s", u.name, printable(s.Version), printable(s.Last.Why)),
+			return withHint(fmt.Errorf("%s went back to version %s: %s", u.name, human.Printable(s.Version), human.Printable(s.Last.Why)),
 				"the gateway works as before the update; `journalctl -u cistern-update -u cistern` on it has the details")
 		case s.Version == u.file.Version && trialLine(s) != printed:
 			printed = trialLine(s)

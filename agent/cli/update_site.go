@@ -138,10 +138,10 @@ func (r *siteUpgrade) inspect(ctx context.Context, t *target, state string) erro
 	case err != nil: // the rollout does not start before it is back
 	case s.Last.Result == upgrade.Trying:
 		if s.Last.Version != r.file.Version { // it may restart at any moment
-			r.blocker = cmp.Or(r.blocker, t.name+" has version "+printable(s.Last.Version)+" on trial")
+			r.blocker = cmp.Or(r.blocker, t.name+" has version "+human.Printable(s.Last.Version)+" on trial")
 		}
 	case s.Architecture != r.file.Architecture:
-		t.skipReason = "needs the package for " + printable(s.Architecture)
+		t.skipReason = "needs the package for " + human.Printable(s.Architecture)
 	case s.Version == r.file.Version:
 		t.skipReason = "runs this version already"
 	}
@@ -165,7 +165,7 @@ func (r *siteUpgrade) show(b *strings.Builder) {
 		if t.wasEvacuated {
 			note = strings.TrimPrefix(note+"; stays evacuated", "; ")
 		}
-		lines.row(number, t.name, orDash(printable(t.zone)), orDash(printable(t.version)), note)
+		lines.row(number, t.name, orDash(human.Printable(t.zone)), orDash(human.Printable(t.version)), note)
 	}
 	lines.write(b)
 }

@@ -9,6 +9,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/rollout/upgrade"
+	"cistern/gossip/base/human"
 )
 
 // showState is `cistern update` without a package.
@@ -37,14 +38,14 @@ func showUpdateState(b *strings.Builder, p colors, s *api.UpdateState) {
 		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
 	}
 	var t pairs
-	fmt.Fprintf(b, "%s has version %s for %s\n", printable(s.Gateway), printable(s.Version), printable(s.Architecture))
-	t.add("update", printable(last))
+	fmt.Fprintf(b, "%s has version %s for %s\n", human.Printable(s.Gateway), human.Printable(s.Version), human.Printable(s.Architecture))
+	t.add("update", human.Printable(last))
 	t.write(b, p)
 }
 
 func trialLine(s *api.UpdateState) string {
 	if len(s.Missing) > 0 {
-		return "waiting for: " + printable(strings.Join(s.Missing, "; "))
+		return "waiting for: " + human.Printable(strings.Join(s.Missing, "; "))
 	}
 	return "all conditions are met"
 }

@@ -19,6 +19,7 @@ import (
 	"cistern/agent/host/privdrop"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
+	"cistern/gossip/base/human"
 )
 
 const userHelp = `User lists who can log in with MQTT or Kafka. Only the names go to stdout, one
@@ -77,7 +78,7 @@ func printNames(c *cobra.Command, names []string, asJSON bool) error {
 	}
 	var b strings.Builder
 	for _, name := range names {
-		fmt.Fprintln(&b, printable(name))
+		fmt.Fprintln(&b, human.Printable(name))
 	}
 	return printf(c, "%s", &b)
 }
@@ -147,7 +148,7 @@ func (s *userStore) print(c *cobra.Command, asJSON bool) error {
 		switch {
 		case e.IsRemoved:
 		case e.IsIgnored:
-			ignored = append(ignored, printable(e.Name))
+			ignored = append(ignored, human.Printable(e.Name))
 		default:
 			names = append(names, e.Name)
 		}

@@ -68,7 +68,7 @@ func (s *userStore) sign(c *cobra.Command, names []string) error {
 		return err
 	}
 	if len(ignored) > 0 {
-		fmt.Fprintf(c.OutOrStdout(), "not signed, since they can't log in now: %s\n", printable(strings.Join(ignored, ", ")))
+		fmt.Fprintf(c.OutOrStdout(), "not signed, since they can't log in now: %s\n", human.Printable(strings.Join(ignored, ", ")))
 	}
 	return printf(c, "%s signed\n", human.Plural(len(unsigned), "user"))
 }
@@ -103,7 +103,7 @@ func unsignedUsers(l *users.List, k *operator.Key, names []string) (unsigned []u
 // confirmUsers shows users and asks whether to sign them. A stolen gateway may have added its own.
 func confirmUsers(c *cobra.Command, site string, unsigned []users.Entry) error {
 	w := c.ErrOrStderr()
-	fmt.Fprintf(w, "These users of site %s lack your signature:\n", printable(site))
+	fmt.Fprintf(w, "These users of site %s lack your signature:\n", human.Printable(site))
 	for _, e := range unsigned {
 		state := ""
 		switch {
@@ -112,7 +112,7 @@ func confirmUsers(c *cobra.Command, site string, unsigned []users.Entry) error {
 		case e.Revision == 0:
 			state = ", without any signature"
 		}
-		fmt.Fprintf(w, "    %s%s\n", printable(e.Name), state)
+		fmt.Fprintf(w, "    %s%s\n", human.Printable(e.Name), state)
 	}
 	return confirm(c, "sign")
 }

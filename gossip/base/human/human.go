@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 )
 
 // integer is any type that Count and Plural take.
@@ -128,4 +130,13 @@ func OneLine(s string) string {
 		}
 	}
 	return strings.Join(kept, "; ")
+}
+
+// Printable escapes control characters, so that text from a device can't change the terminal.
+func Printable(s string) string {
+	if !strings.ContainsFunc(s, func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) && r != '\t' }) {
+		return s
+	}
+	q := strconv.Quote(s)
+	return strings.ReplaceAll(q[1:len(q)-1], `\"`, `"`)
 }

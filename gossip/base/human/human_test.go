@@ -60,3 +60,14 @@ func TestOneLine(t *testing.T) {
 		}
 	}
 }
+
+func TestPrintableEscapesControlCharacters(t *testing.T) {
+	for in, want := range map[string]string{
+		`{"c":1}`: `{"c":1}`, "grün\t": "grün\t", "a\x1b[2Jb": `a\x1b[2Jb`, "a\nb": `a\nb`, "\xff": `\xff`,
+		"\u202e\"x\"": `\u202e"x"`, "\u009b": `\u009b`,
+	} {
+		if got := Printable(in); got != want {
+			t.Errorf("%q: got %q, want %q", in, got, want)
+		}
+	}
+}
