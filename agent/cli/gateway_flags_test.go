@@ -22,3 +22,19 @@ func TestFindSocketDespiteConfigError(t *testing.T) {
 		t.Errorf("got %s, %v, want %s", got, err, socket)
 	}
 }
+
+func TestSiteAddress(t *testing.T) {
+	for given, want := range map[string]string{
+		"10.0.0.11": "10.0.0.11:7611", "10.0.0.11:7000": "10.0.0.11:7000", "gateway-1": "gateway-1:7611",
+		"fd00::11": "[fd00::11]:7611", "[fd00::11]": "[fd00::11]:7611", "[fd00::11]:7000": "[fd00::11]:7000",
+	} {
+		if got, err := siteAddress(given); err != nil || got != want {
+			t.Errorf("%s: got %s, %v, want %s", given, got, err, want)
+		}
+	}
+	for _, bad := range []string{":7611", "a:", "http://a", "a b", "a:1/x"} {
+		if got, err := siteAddress(bad); err == nil {
+			t.Errorf("%q: got %s, want an error", bad, got)
+		}
+	}
+}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/rollout/rolling"
 	"cistern/gossip/base/human"
 )
 
@@ -23,8 +24,14 @@ func newProgress(c *cobra.Command) *progress {
 	return &progress{out: c.OutOrStdout(), meter: w, terminal: onTerminal(w)}
 }
 
-func (p *progress) printLine(format string, args ...any) {
+// Logf prints one step on a line of its own.
+func (p *progress) Logf(format string, args ...any) {
 	fmt.Fprintf(p.out, format+"\n", args...)
+}
+
+// StartUpload implements rolling.Progress.
+func (p *progress) StartUpload(gateway string, size int64) rolling.Upload {
+	return &upload{progress: p, name: gateway, size: size}
 }
 
 // upload prints the progress of sending one file to a gateway.
@@ -55,7 +62,7 @@ func (u *upload) print(n int64) {
 	if !u.terminal {
 		if q := 4 * n / u.size; q > u.quarter {
 			u.quarter = q
-			u.printLine("%s: %d %% sent", u.name, 25*q)
+			u.Logf("%s: %d %% sent", u.name, 25*q)
 		}
 		return
 	}
@@ -69,8 +76,8 @@ func (u *upload) print(n int64) {
 	}
 }
 
-// end removes the progress line from a terminal.
-func (u *upload) end() {
+// End removes the progress line from a terminal.
+func (u *upload) End() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.ended = true

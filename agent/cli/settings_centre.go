@@ -71,7 +71,7 @@ func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *sitecon
 	if err := give(c.Context(), centre, order, t.desk.wait > 0); err != nil {
 		return err
 	}
-	newProgress(c).printLine("revision %d is at the centre", o.Revision)
+	newProgress(c).Logf("revision %d is at the centre", o.Revision)
 	if t.desk.wait <= 0 {
 		return printf(c, "%s\n", whereResultIs(&cfg))
 	}

@@ -106,7 +106,7 @@ func (t *settingsTrial) isInEffect(site *siteconfig.Site) bool {
 	if site.Confirmed == nil || site.Confirmed.Revision != t.document.Revision {
 		return false
 	}
-	t.progress.printLine("revision %d is in effect on %s", t.document.Revision, human.Plural(len(site.Alive), "gateway"))
+	t.progress.Logf("revision %d is in effect on %s", t.document.Revision, human.Plural(len(site.Alive), "gateway"))
 	return true
 }
 
@@ -174,7 +174,7 @@ func (t *settingsTrial) commitIfHealthy(ctx context.Context) error {
 	err = t.sendConfirmation(ctx)
 	t.mayBeConfirmed = t.mayBeConfirmed || err != nil && isUnclear(err)
 	if err == nil && health.IsUpstreamUnchecked && !t.force {
-		t.progress.printLine("not checked: the upstream, since it was not connected before; see `cistern status`")
+		t.progress.Logf("not checked: the upstream, since it was not connected before; see `cistern status`")
 	}
 	return err
 }
@@ -183,7 +183,7 @@ func (t *settingsTrial) commitIfHealthy(ctx context.Context) error {
 func (t *settingsTrial) printWait(reason string) {
 	if reason != t.waitsFor && reason != api.Watching {
 		t.waitsFor = reason
-		t.progress.printLine("waiting: %s (--force skips this check)", reason)
+		t.progress.Logf("waiting: %s (--force skips this check)", reason)
 	}
 }
 
@@ -216,8 +216,10 @@ func (t *settingsTrial) show(site *siteconfig.Site) error {
 		short.Reason = ""
 		if line := describeReport(short); r.Phase != siteconfig.Ready && t.printed[name] != line {
 			t.printed[name] = line
-			t.progress.printLine("%s: %s", name, line)
+			t.progress.Logf("%s: %s", name, line)
 		}
 	}
 	return nil
 }
+
+const pollInterval = time.Second

@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 )
 
 // fakeSettings is a site of one gateway that runs each document at once. It is cut off from the others while it is asked to
@@ -55,7 +57,7 @@ func TestLostConfirmation(t *testing.T) {
 	for _, isLost := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			site := &fakeSettings{site: siteconfig.Site{Alive: []string{"a"}}, isLost: isLost}
-			l := newPipeListener()
+			l := porttest.NewPipe()
 			server := &api.Server{Remote: l, AdmitOperator: admitAll}
 			api.GetSettings.Handle(server, site.Settings)
 			api.ProposeSettings.Handle(server, site.Propose)
@@ -64,7 +66,7 @@ func TestLostConfirmation(t *testing.T) {
 			api.CancelSettings.Handle(server, site.Cancel)
 			serve(t, server)
 			var out strings.Builder
-			trial := &settingsTrial{client: api.NewRemoteClient("a", l.dial), document: &siteconfig.Document{Revision: 1, Trial: siteconfig.TrialDefault},
+			trial := &settingsTrial{client: api.NewRemoteClient("a", l.Dial), document: &siteconfig.Document{Revision: 1, Trial: siteconfig.TrialDefault},
 				progress: &progress{out: &out, meter: io.Discard}, printed: map[string]string{}}
 			err := trial.run(t.Context())
 			if isInEffect := strings.Contains(out.String(), "revision 1 is in effect"); isInEffect == isLost || (err != nil) != isLost {
@@ -116,3 +118,5 @@ func TestConfirmForeign(t *testing.T) {
 		}
 	}
 }
+
+func admitAll(tls.ConnectionState) (operator.PublicKey, error) { return operator.PublicKey{}, nil }

@@ -242,7 +242,7 @@ func (j *joining) awaitSync(ctx context.Context, client *api.Client) error {
 				return j.printMember(d, has, lacks)
 			}
 		}
-		if err := retry.Sleep(ctx, evacuatePoll); err != nil {
+		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
 			return err
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/rollout/rolling"
 	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/human"
@@ -101,8 +102,47 @@ func (f *updateFlags) run(c *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	up := &updater{name: human.Printable(s.Gateway), client: client, file: file, progress: newProgress(c), dry: f.dry}
-	return up.apply(c.Context(), s)
+	up := &rolling.Gateway{Name: human.Printable(s.Gateway), Client: client, File: file, Progress: newProgress(c), DryRun: f.dry, Force: f.force}
+	return explainUpgrade(up.Apply(c.Context(), s))
+}
+
+// explainUpgrade adds hints to an error of package rolling.
+func explainUpgrade(err error) error {
+	var hints []string
+	if e, ok := errors.AsType[*rolling.Error](err); ok {
+		hints = append(hints, upgradeHint(e))
+	}
+	if _, ok := errors.AsType[*rolling.StoppedError](err); ok {
+		hints = append(hints, "gateways of both versions work together; run the same command again to continue, or run it with the old file and --downgrade VERSION to go back")
+	}
+	if len(hints) == 0 {
+		return err
+	}
+	return withHint(err, strings.Join(hints, "\nhint: "))
+}
+
+func upgradeHint(e *rolling.Error) string {
+	switch e.Reason {
+	case rolling.VersionUnknown:
+		return "this machine has to reach every gateway's site port; nothing was changed"
+	case rolling.WrongArchitecture:
+		return "use the package for its architecture"
+	case rolling.OtherUpgradeInProgress:
+		return "wait until it is good or was rolled back: `cistern update`"
+	case rolling.UploadFailed:
+		return "the gateway continues with version " + human.Printable(e.Version)
+	case rolling.EvacuationFailed:
+		return "the package was not installed; `cistern partitions` shows the replicas that are behind"
+	case rolling.InstallFailed:
+		return "the package was not installed; run the same command again"
+	case rolling.RolledBack:
+		return "the gateway works as before the update; `journalctl -u cistern-update -u cistern` on it has the details"
+	case rolling.TimedOut:
+		return "check whether it has another address now; `journalctl -u cistern-update` on it shows its state"
+	case rolling.Interrupted:
+		return "the gateway ends the trial by itself, and keeps the version or goes back; `cistern update` shows the result"
+	}
+	return ""
 }
 
 // installerCommands returns the commands for the package's installer. It calls "verify" of its own version, and "ready" of the

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/agent/rollout/rolling"
 	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/human"
 )
@@ -33,7 +34,7 @@ func showUpdateState(b *strings.Builder, p colors, s *api.UpdateState) {
 	switch u := s.Last; u.Result {
 	case "":
 	case upgrade.Trying:
-		last = "version " + u.Version + ": on trial; " + trialLine(s)
+		last = "version " + u.Version + ": on trial; " + rolling.DescribeHealth(s)
 	default:
 		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
 	}
@@ -41,11 +42,4 @@ func showUpdateState(b *strings.Builder, p colors, s *api.UpdateState) {
 	fmt.Fprintf(b, "%s has version %s for %s\n", human.Printable(s.Gateway), human.Printable(s.Version), human.Printable(s.Architecture))
 	t.add("update", human.Printable(last))
 	t.write(b, p)
-}
-
-func trialLine(s *api.UpdateState) string {
-	if len(s.Missing) > 0 {
-		return "waiting for: " + human.Printable(strings.Join(s.Missing, "; "))
-	}
-	return "all conditions are met"
 }

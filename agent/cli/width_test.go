@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/fleet"
+	"cistern/agent/rollout/rolling"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt"
@@ -112,7 +113,10 @@ func TestTablesFitTheScreen(t *testing.T) {
 			showCheck(b, colors{}, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
 				Partitions: map[string]segstore.PartitionReport{metadata.ParkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
 		}),
-		"update": text((&siteUpgrade{targets: []*target{{name: "gateway-1", zone: "hall-1", version: d.Gateway.Version, skipReason: "does not run from the package", wasEvacuated: true}}}).show),
+		"update": text(func(b *strings.Builder) {
+			target := &rolling.Target{Name: "gateway-1", Zone: "hall-1", Version: d.Gateway.Version, SkipReason: "does not run from the package", WasEvacuated: true}
+			showUpgradePlan(b, &rolling.Site{Targets: []*rolling.Target{target}})
+		}),
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer

@@ -1,4 +1,4 @@
-package cli
+package rolling
 
 import (
 	"context"
@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -23,6 +22,7 @@ import (
 	"cistern/bridge/auth/operator"
 	"cistern/gossip"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 )
@@ -87,29 +87,13 @@ func TestFindBlocker(t *testing.T) {
 	}
 }
 
-func TestSiteAddress(t *testing.T) {
-	for given, want := range map[string]string{
-		"10.0.0.11": "10.0.0.11:7611", "10.0.0.11:7000": "10.0.0.11:7000", "gateway-1": "gateway-1:7611",
-		"fd00::11": "[fd00::11]:7611", "[fd00::11]": "[fd00::11]:7611", "[fd00::11]:7000": "[fd00::11]:7000",
-	} {
-		if got, err := siteAddress(given); err != nil || got != want {
-			t.Errorf("%s: got %s, %v, want %s", given, got, err, want)
-		}
-	}
-	for _, bad := range []string{":7611", "a:", "http://a", "a b", "a:1/x"} {
-		if got, err := siteAddress(bad); err == nil {
-			t.Errorf("%q: got %s, want an error", bad, got)
-		}
-	}
-}
-
 // fakeSite is a site of gateways that only have status servers. All of them return the same status.
 type fakeSite struct {
 	mu        sync.Mutex
 	doc       *api.Document
-	packages  []*fakePackage  // by gateway
-	listeners []*pipeListener // by gateway
-	isolated  string          // the gateway that can't end an evacuation, since it can't reach the others
+	packages  []*fakePackage   // by gateway
+	listeners []*porttest.Pipe // by gateway
+	isolated  string           // the gateway that can't end an evacuation, since it can't reach the others
 }
 
 // fakePackage is the package of one gateway. Every update is good at once.
@@ -152,45 +136,7 @@ func (f *fakePackage) version() string {
 	return f.state.Version
 }
 
-// pipeListener is a listener for connections in memory. Package synctest can't advance its clock
-// while a goroutine waits for a real connection.
-type pipeListener struct {
-	conns  chan net.Conn
-	closed context.Context
-	close  context.CancelFunc
-}
-
-func newPipeListener() *pipeListener {
-	closed, end := context.WithCancel(context.Background())
-	return &pipeListener{make(chan net.Conn), closed, end}
-}
-
-func (l *pipeListener) dial(ctx context.Context, _, _ string) (net.Conn, error) {
-	client, server := net.Pipe()
-	select {
-	case l.conns <- server:
-		return client, nil
-	case <-l.closed.Done():
-		return nil, net.ErrClosed
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
-func (l *pipeListener) Accept() (net.Conn, error) {
-	select {
-	case c := <-l.conns:
-		return c, nil
-	case <-l.closed.Done():
-		return nil, net.ErrClosed
-	}
-}
-
 func admitAll(tls.ConnectionState) (operator.PublicKey, error) { return operator.PublicKey{}, nil }
-
-func (l *pipeListener) Close() error { l.close(); return nil }
-
-func (l *pipeListener) Addr() net.Addr { return &net.UnixAddr{} }
 
 // fakeGateway is one gateway of a fakeSite.
 type fakeGateway struct {
@@ -257,15 +203,14 @@ func (s *fakeSite) change(f func(d *api.Document)) {
 
 // newRollout returns a site and a rollout for it. The gateways are a, b and so on. Each leads one
 // partition, of which the next gateway has a replica.
-func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *siteUpgrade) {
+func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *Site) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "good.deb")
 	upgradetest.WritePackage(t, path, "1.1", "arm64")
-	await.NoError(t, os.WriteFile(path+upgrade.SignatureSuffix, nil, 0o600))
-	file, err := new(updateFlags).read(path)
+	file, err := ReadFile(path)
 	await.NoError(t, err)
 	site := &fakeSite{doc: &api.Document{Site: &api.Site{Formed: true, Quorum: quorum.Status{HasQuorum: true}}, Streams: []api.Stream{{Name: "mqtt"}}}}
-	r := &siteUpgrade{file: file, progress: &progress{out: out, meter: io.Discard}}
+	r := &Site{File: file, Progress: testProgress{out}}
 	name := func(n int) string { return string(rune('a' + n%gateways)) }
 	for n := range gateways {
 		both := slices.Compact([]string{name(n), name(n + 1)})
@@ -273,14 +218,14 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *siteUpgr
 		site.doc.Streams[0].Partitions = append(site.doc.Streams[0].Partitions,
 			api.Partition{Partition: int32(n), Replication: api.Replication{Leader: name(n), Replicas: both, ISR: both}})
 		installed := &fakePackage{state: api.UpdateState{Package: upgrade.Package{Version: "1.0", Architecture: "arm64"}}}
-		l := newPipeListener()
+		l := porttest.NewPipe()
 		server := &api.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpdate: installed.Receive}
 		api.Evacuate.Handle(server, fakeGateway{site, name(n)}.Evacuate)
 		api.GetUpdateState.Handle(server, installed.State)
 		api.InstallUpdate.Handle(server, installed.Install)
 		serve(t, server)
 		site.packages, site.listeners = append(site.packages, installed), append(site.listeners, l)
-		r.targets = append(r.targets, &target{name: name(n), client: api.NewRemoteClient(name(n), l.dial)})
+		r.Targets = append(r.Targets, &Target{Name: name(n), client: api.NewRemoteClient(name(n), l.Dial)})
 	}
 	return site, r
 }
@@ -294,7 +239,7 @@ func (w lineWriter) Write(b []byte) (int, error) {
 }
 
 // plan plans the rollout again. The command is connected to the last gateway.
-func plan(t *testing.T, site *fakeSite, r *siteUpgrade, waitMax time.Duration) error {
+func plan(t *testing.T, site *fakeSite, r *Site, waitMax time.Duration) error {
 	t.Helper()
 	site.change(func(d *api.Document) {
 		for i := range d.Site.Members {
@@ -302,12 +247,12 @@ func plan(t *testing.T, site *fakeSite, r *siteUpgrade, waitMax time.Duration) e
 		}
 	})
 	last := site.listeners[len(site.listeners)-1]
-	return r.plan(t.Context(), api.NewRemoteClient("last", last.dial), func(ctx context.Context, address, protocol string) (net.Conn, error) {
+	return r.Plan(t.Context(), api.NewRemoteClient("last", last.Dial), func(ctx context.Context, address, protocol string) (net.Conn, error) {
 		i, err := strconv.Atoi(address)
 		if err != nil {
 			return nil, err
 		}
-		return site.listeners[i].dial(ctx, address, protocol)
+		return site.listeners[i].Dial(ctx, address, protocol)
 	}, waitMax)
 }
 
@@ -347,11 +292,11 @@ func TestPlanWaitsForTemporaryBlockers(t *testing.T) {
 				}))
 				site.change(test.change)
 				err := plan(t, site, r, test.waitMax)
-				if err != nil || r.blocker != test.want || lines != test.lines {
-					t.Errorf("got %v, blocker %q, %d lines; want blocker %q, %d lines", err, r.blocker, lines, test.want, test.lines)
+				if err != nil || r.Blocker != test.want || lines != test.lines {
+					t.Errorf("got %v, blocker %q, %d lines; want blocker %q, %d lines", err, r.Blocker, lines, test.want, test.lines)
 				}
-				if len(r.targets) != 3 || r.targets[2].name != "c" {
-					t.Errorf("got %d targets, want a, b and c", len(r.targets))
+				if len(r.Targets) != 3 || r.Targets[2].Name != "c" {
+					t.Errorf("got %d targets, want a, b and c", len(r.Targets))
 				}
 			})
 		})
@@ -376,7 +321,7 @@ func TestRolloutWaitsForDeadGatewayBeforeRestart(t *testing.T) {
 		site.packages[0].onReceive = func() {
 			site.change(func(d *api.Document) { d.Site.Member("c").State = api.MemberDead })
 		}
-		await.NoError(t, r.run(t.Context()))
+		await.NoError(t, r.Run(t.Context()))
 		if !waited {
 			t.Error("the rollout did not wait for c")
 		}
@@ -404,7 +349,7 @@ func TestRolloutWaitsForOtherEvacuation(t *testing.T) {
 		site.packages[0].onReceive = func() {
 			site.change(func(d *api.Document) { d.Site.Member("b").Evacuated = true })
 		}
-		await.NoError(t, r.run(t.Context()))
+		await.NoError(t, r.Run(t.Context()))
 		if !waited {
 			t.Error("the rollout did not wait for b")
 		}
@@ -419,7 +364,7 @@ func TestInterruptedRolloutEndsEvacuation(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		site.isolated = "c"
 		site.packages[0].onInstall = cancel
-		err := r.run(ctx)
+		err := r.Run(ctx)
 		if err == nil || strings.Contains(err.Error(), "still evacuated") {
 			t.Errorf("got %v, want only the interruption", err)
 		}
@@ -440,7 +385,7 @@ func TestRolloutWithSingleReplica(t *testing.T) {
 					p := &d.Streams[0].Partitions[0]
 					p.Replicas, p.ISR = []string{"a"}, []string{"a"}
 				})
-				await.NoError(t, r.run(t.Context()))
+				await.NoError(t, r.Run(t.Context()))
 				for i, installed := range site.packages {
 					if v := installed.version(); v != "1.1" {
 						t.Errorf("gateway %d runs %s, want 1.1", i, v)
@@ -454,9 +399,32 @@ func TestRolloutWithSingleReplica(t *testing.T) {
 func TestRolloutOfAnotherArchitectureFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, r := newRollout(t, 2, io.Discard)
-		r.file.Architecture = "armhf"
-		if err := errors.Join(plan(t, site, r, 0), r.run(t.Context())); err == nil || !strings.Contains(err.Error(), "no gateway") {
+		r.File.Architecture = "armhf"
+		if err := errors.Join(plan(t, site, r, 0), r.Run(t.Context())); err == nil || !strings.Contains(err.Error(), "no gateway") {
 			t.Errorf("got %v, want that no gateway can install it", err)
 		}
 	})
 }
+
+// serve runs a fake gateway's server until the test ends.
+func serve(t *testing.T, server *api.Server) {
+	await.NoError(t, server.Listen())
+	ended := make(chan error, 1)
+	go func() { ended <- server.Run(t.Context()) }()
+	t.Cleanup(func() {
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// testProgress writes each step to out, and ignores uploads.
+type testProgress struct{ out io.Writer }
+
+func (p testProgress) Logf(format string, args ...any) { fmt.Fprintf(p.out, format+"\n", args...) }
+
+func (testProgress) StartUpload(string, int64) Upload { return ignoredUpload{io.Discard} }
+
+type ignoredUpload struct{ io.Writer }
+
+func (ignoredUpload) End() {}

@@ -1,0 +1,70 @@
+package rolling
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/gossip/base/retry"
+)
+
+const (
+	evacuateWait = 15 * time.Second // for leaderships to move
+	evacuatePoll = 100 * time.Millisecond
+)
+
+// AwaitEvacuated waits until an evacuated gateway leads no partition. It returns an [*EvacuationError] if that takes too long
+// or ctx is canceled.
+func AwaitEvacuated(ctx context.Context, client *api.Client, name string) error {
+	return awaitHandover(ctx, client, name, ledBy(name))
+}
+
+// ledBy returns a function that counts the partitions that a gateway leads.
+func ledBy(name string) func(*api.Document) int {
+	return func(d *api.Document) int {
+		if d.Site == nil || d.Site.Member(name) == nil {
+			return 0
+		}
+		return d.Site.Member(name).Leads
+	}
+}
+
+// leadsForOthers counts the partitions that a gateway leads and that another one could lead. It
+// leaves out those without another replica in sync.
+func leadsForOthers(d *api.Document, name string) (n int) {
+	if d.Site == nil {
+		return 0
+	}
+	for _, p := range d.Partitions() {
+		if p.Leader == name && slices.ContainsFunc(p.ISR, func(other string) bool {
+			m := d.Site.Member(other)
+			return other != name && m != nil && !m.Fenced && !m.Evacuated
+		}) {
+			n++
+		}
+	}
+	return n
+}
+
+// awaitHandover waits until count returns 0: the number of partitions that the gateway still has to
+// hand over.
+func awaitHandover(called context.Context, client *api.Client, name string, count func(*api.Document) int) error {
+	ctx, cancel := context.WithTimeout(called, evacuateWait)
+	defer cancel()
+	for leads := 0; ; {
+		d, err := client.Status(ctx)
+		switch {
+		case ctx.Err() == nil && err != nil:
+			return err
+		case err == nil:
+			if leads = count(d); leads == 0 {
+				return nil
+			}
+		}
+		if retry.Sleep(ctx, evacuatePoll) == nil {
+			continue
+		}
+		return &EvacuationError{Gateway: name, Leads: leads, Interrupted: called.Err() != nil}
+	}
+}

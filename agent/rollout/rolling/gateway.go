@@ -1,0 +1,131 @@
+package rolling
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/agent/rollout/upgrade"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
+)
+
+const (
+	updatePoll = 500 * time.Millisecond
+	// trialTimeout covers two restarts of the gateway that check its data, and the trial between them.
+	trialTimeout = 20 * time.Minute
+)
+
+// Gateway is an upgrade of one gateway, whatever the state of its site.
+type Gateway struct {
+	Name     string // for messages
+	Client   *api.Client
+	File     *File
+	Progress Progress
+	DryRun   bool // stop before the package is sent
+	Force    bool // keep the new version even if less data flows than before
+
+	// beforeRestart is called when the gateway has the package; nil for none.
+	beforeRestart func(context.Context) error
+}
+
+// Apply installs the package and waits for the result. s is the gateway's current state. If an earlier call was
+// interrupted, Apply resumes it. A failure is an [*Error].
+func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
+	switch isTrying := s.Last.Result == upgrade.Trying; {
+	case s.Architecture != u.File.Architecture:
+		return &Error{Reason: WrongArchitecture, Err: fmt.Errorf("the package is for %s, and %s needs %s", u.File.Architecture, u.Name, human.Printable(s.Architecture))}
+	case isTrying && s.Last.Version == u.File.Version:
+		return u.awaitResult(ctx, "")
+	case isTrying:
+		return &Error{Reason: OtherUpgradeInProgress, Err: fmt.Errorf("%s has version %s on trial", u.Name, human.Printable(s.Last.Version))}
+	case s.Version == u.File.Version:
+		u.Progress.Logf("%s runs this version already", u.Name)
+		return nil
+	}
+	u.Progress.Logf("%s runs version %s", u.Name, human.Printable(s.Version))
+	if u.DryRun {
+		return nil
+	}
+	meter := u.Progress.StartUpload(u.Name, u.File.Size)
+	err := u.File.send(ctx, u.Client, s.Package, meter)
+	meter.End()
+	if err != nil {
+		return &Error{Reason: UploadFailed, Version: s.Version, Err: fmt.Errorf("%s: %w", u.Name, err)}
+	}
+	u.Progress.Logf("%s: the package is verified", u.Name)
+	before := new(api.Flow)
+	if !u.Force { // before the evacuation, which moves the devices
+		if before, err = api.GetFlow.Send(ctx, u.Client); err != nil {
+			u.Progress.Logf("%s: not checked: whether all that flows now still flows", u.Name) // its version may be too old
+		}
+	}
+	if u.beforeRestart != nil {
+		if err := u.beforeRestart(ctx); err != nil {
+			return err
+		}
+	}
+	// The gateway stops after this request, so its answer may be lost.
+	if err := api.InstallUpdate.Send(ctx, u.Client, api.InstallOrder{Version: u.File.Version, Before: before}); err != nil && !errors.Is(err, api.ErrHungUp) {
+		return u.installError(ctx, err)
+	}
+	return u.awaitResult(ctx, s.Last.ID)
+}
+
+// awaitResult waits until the trial has ended. formerID is that of the attempt before, or "" if the trial has begun already.
+func (u *Gateway) awaitResult(called context.Context, formerID string) error {
+	ctx, cancel := context.WithTimeout(called, trialTimeout)
+	defer cancel()
+	u.Progress.Logf("%s: installing version %s on trial", u.Name, u.File.Version)
+	printed := ""
+	for {
+		s, err := api.GetUpdateState.Send(ctx, u.Client)
+		switch {
+		case err != nil || s.Last.ID == formerID: // it is stopping or starting
+		case s.Last.Result == upgrade.Good && s.Version == u.File.Version:
+			u.Progress.Logf("%s: good: it runs version %s", u.Name, u.File.Version)
+			return nil
+		case s.Last.Result != upgrade.Trying:
+			return &Error{Reason: RolledBack, Err: fmt.Errorf("%s went back to version %s: %s", u.Name, human.Printable(s.Version), human.Printable(s.Last.Why))}
+		case s.Version == u.File.Version && DescribeHealth(s) != printed:
+			printed = DescribeHealth(s)
+			u.Progress.Logf("%s: on trial; %s", u.Name, printed)
+		}
+		if retry.Sleep(ctx, updatePoll) != nil {
+			return u.timeoutError(called, err)
+		}
+	}
+}
+
+// timeoutError returns the error of a trial that did not end in time, or was interrupted. The error
+// last is that of the last request, if any.
+func (u *Gateway) timeoutError(called context.Context, last error) error {
+	if called.Err() != nil {
+		return u.installError(called, called.Err())
+	}
+	err := fmt.Errorf("%s is neither good nor rolled back after %s", u.Name, human.Age(trialTimeout))
+	if last != nil {
+		err = fmt.Errorf("%w: %w", err, last)
+	}
+	return &Error{Reason: TimedOut, Err: err}
+}
+
+// installError returns the error if the order to install failed, or if the command was interrupted
+// after it.
+func (u *Gateway) installError(ctx context.Context, err error) error {
+	if ctx.Err() == nil {
+		return &Error{Reason: InstallFailed, Err: fmt.Errorf("%s: %w", u.Name, err)}
+	}
+	return &Error{Reason: Interrupted, Err: fmt.Errorf("interrupted while %s tries version %s", u.Name, u.File.Version)}
+}
+
+// DescribeHealth returns the conditions that a new version has yet to meet.
+func DescribeHealth(s *api.UpdateState) string {
+	if len(s.Missing) > 0 {
+		return "waiting for: " + human.Printable(strings.Join(s.Missing, "; "))
+	}
+	return "all conditions are met"
+}
