@@ -101,11 +101,11 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err != nil {
 		return err
 	}
-	current, err := requireBackup(api.PrepareRestore.Send(c.Context(), change.client, struct{}{}))
+	current, err := requireBackup(api.PrepareRestore.Send(c.Context(), change.Client, struct{}{}))
 	if err != nil {
 		return unchanged(err)
 	}
-	store, err := openUserStore(c.Context(), change.client, &flags.remote, false)
+	store, err := openUserStore(c.Context(), change.Client, &flags.remote, false)
 	if err != nil {
 		return err
 	}
@@ -113,15 +113,15 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err != nil {
 		return err
 	}
-	change.file, change.text = path+":"+backup.ConfigFile, want.Config.Text
-	if err := change.draft.Restore(change.layers, &current.Config, &want.Config, change.file); err != nil {
+	change.File, change.Text = path+":"+backup.ConfigFile, want.Config.Text
+	if err := change.Draft.Restore(change.Layers, &current.Config, &want.Config, change.File); err != nil {
 		return unchanged(err)
 	}
-	if err := change.preview(c); err != nil {
+	if err := previewChange(c, change); err != nil {
 		return err
 	}
 	out, hashes := c.OutOrStdout(), changedUsers(users.Parse("", current.Users), wantUsers)
-	if change.next == nil && len(hashes) == 0 {
+	if change.Next == nil && len(hashes) == 0 {
 		return writeLine(out, "nothing to change: the site has this configuration and these users already")
 	}
 	printUserChanges(out, hashes)
@@ -138,10 +138,10 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 		}
 		writeLine(out, "the users are restored")
 	}
-	if change.next == nil {
+	if change.Next == nil {
 		return nil
 	}
-	if err = change.rollOut(c); err != nil && len(hashes) > 0 {
+	if err = rollOutChange(c, change); err != nil && len(hashes) > 0 {
 		return fmt.Errorf("the users are restored, but not the configuration: %w", err)
 	}
 	return err

@@ -4,6 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/rollout/configpush"
 	"cistern/gossip/base/textfile"
 )
 
@@ -25,12 +26,12 @@ func newConfigApply() *cobra.Command {
 		return string(text), err
 	}
 	return configCommand{
-		change: func(_ *cobra.Command, change *configChange, args []string) (err error) {
-			change.file = args[0]
-			if change.text, err = read(change.file); err != nil {
+		change: func(_ *cobra.Command, change *configpush.Change, args []string) (err error) {
+			change.File = args[0]
+			if change.Text, err = read(change.File); err != nil {
 				return err
 			}
-			return change.draft.Apply(change.layers, change.file, change.text)
+			return change.Draft.Apply(change.Layers, change.File, change.Text)
 		},
 		changeBlind: func(order siteconfig.Editor, args []string) error {
 			text, err := read(args[0])

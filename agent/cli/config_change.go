@@ -2,27 +2,25 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/aymanbagabas/go-udiff"
 	"github.com/spf13/cobra"
 
-	"cistern/agent/api"
-	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/rollout/configpush"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
 )
 
 // configCommand is a command that changes the site config.
 type configCommand struct {
-	// change makes the command's changes in change.draft.
-	change func(c *cobra.Command, change *configChange, args []string) error
+	// change makes the command's changes in change.Draft.
+	change func(c *cobra.Command, change *configpush.Change, args []string) error
 	// changeBlind makes them without the present config, for --through-centre. It is nil if the command needs that.
 	changeBlind func(order siteconfig.Editor, args []string) error
 }
@@ -51,18 +49,18 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 		if err := cmd.change(c, change, args); err != nil {
 			return unchanged(err)
 		}
-		if err := change.preview(c); err != nil {
+		if err := previewChange(c, change); err != nil {
 			return err
 		}
-		if change.next == nil {
+		if change.Next == nil {
 			return printf(c, "nothing to change: the site has these settings already\n")
 		}
-		if change.file != "" {
+		if change.File != "" {
 			if err := confirmOnTerminal(c, "Roll this out to all gateways?"); err != nil {
 				return err
 			}
 		}
-		return change.rollOut(c)
+		return rollOutChange(c, change)
 	}
 	return c
 }
@@ -89,21 +87,8 @@ func (f *rolloutFlags) add(c *cobra.Command) {
 	withYes(c)
 }
 
-// configChange is a change of the site config.
-type configChange struct {
-	flags  *rolloutFlags
-	client *api.Client
-	key    *operator.Key // nil if the operator has none
-	site   *siteconfig.Site
-	layers config.Layers // of the gateway, with the committed site config
-	draft  *siteconfig.Draft
-
-	file, text string               // from which the change was made, for the places of errors; "" for arguments
-	next       *siteconfig.Document // set by preview; nil if nothing changes
-}
-
 // begin reads the present config.
-func (f *rolloutFlags) begin(c *cobra.Command) (change *configChange, err error) {
+func (f *rolloutFlags) begin(c *cobra.Command) (change *configpush.Change, err error) {
 	client, err := f.client()
 	if err != nil {
 		return nil, f.explainService(err)
@@ -112,95 +97,56 @@ func (f *rolloutFlags) begin(c *cobra.Command) (change *configChange, err error)
 	if err != nil {
 		return nil, err
 	}
-	if change, err = newConfigChange(c.Context(), f, client, key); err != nil {
+	if change, err = configpush.Begin(c.Context(), client, configpush.Options{Key: key, Timeout: f.within, Force: f.force}); err != nil {
 		return nil, f.explainService(err)
 	}
-	return change, confirmForeign(c, change.committed(), key)
+	return change, confirmForeign(c, change.Committed(), key)
 }
 
-func newConfigChange(ctx context.Context, f *rolloutFlags, client *api.Client, key *operator.Key) (change *configChange, err error) {
-	change = &configChange{flags: f, client: client, key: key}
-	if change.site, err = api.GetSettings.Send(ctx, client); err != nil {
-		return nil, err
+// previewChange has the gateway validate the draft, and prints its effect.
+func previewChange(c *cobra.Command, change *configpush.Change) error {
+	if err := change.Prepare(c.Context()); err != nil || change.Next == nil {
+		return explainChange(change, err)
 	}
-	if change.layers, err = client.Layers(ctx); err != nil {
-		return nil, err
-	}
-	change.layers.Site = change.committed().Text
-	change.draft, err = siteconfig.Edit(change.committed())
-	return change, err
-}
-
-func (ch *configChange) committed() *siteconfig.Document {
-	return cmp.Or(ch.site.Confirmed, ch.site.Inherited, new(siteconfig.Document))
-}
-
-// preview has the gateway validate the draft, prints its effect, and sets ch.next.
-func (ch *configChange) preview(c *cobra.Command) error {
-	revision := ch.site.NextRevision()
-	if err := operator.CheckRevision(uint64(revision), time.Now()); err != nil {
-		return err
-	}
-	next, err := ch.draft.Document(ch.site.ID, revision, ch.flags.within)
-	if err != nil || next.HasSameSettings(ch.committed()) && ch.site.Inherited == nil {
-		return err
-	}
-	errs, err := api.ValidateSettings.Send(c.Context(), ch.client, *next)
-	if err != nil {
-		return unchanged(err)
-	}
-	if errs = slices.DeleteFunc(errs, func(e *config.Error) bool { return e == nil }); len(errs) > 0 {
-		after := ch.layers
-		after.Site = next.Text
-		after.Locate(errs, ch.file, []byte(ch.text))
-		return unchanged(errs)
-	}
-	ch.next = next
-	return printf(c, "%s", ch.describe(c.Context(), newColors(c.OutOrStdout())))
-}
-
-// describe returns the changes of the effective configuration. Gateways may have different local configs, and a list in the site
-// config replaces all of theirs. So it also has the changes of the gateways at which these differ.
-func (ch *configChange) describe(ctx context.Context, p colors) string {
-	own := ch.diff(ch.layers)
-	text := paintDiff(own, p)
-	if own == "" {
-		text = "No value changes on this gateway, only where it comes from.\n"
-	}
-	if len(ch.site.Alive) < 2 {
-		return text
-	}
-	gateways := api.GatewaysFunc(func(name string) (*api.Client, error) { return ch.client.Of(name), nil })
-	for _, r := range api.Ask(gateways, ch.site.Alive, func(c *api.Client) (config.Layers, error) { return c.Layers(ctx) }) {
-		if r.Err != nil {
-			text += fmt.Sprintf("The changes on %s are not known: %s\n", human.Printable(r.Gateway), human.Printable(r.Err.Error()))
-		} else if other := ch.diff(r.Answer); !slices.Equal(changedLines(other), changedLines(own)) {
-			text += fmt.Sprintf("%s has another config. Its changes are:\n%s", human.Printable(r.Gateway), cmp.Or(paintDiff(other, p), "none\n"))
+	p := newColors(c.OutOrStdout())
+	own, others := change.Diff(c.Context())
+	text := cmp.Or(paintDiff(own, p), "No value changes on this gateway, only where it comes from.\n")
+	for _, o := range others {
+		if o.Err != nil {
+			text += fmt.Sprintf("The changes on %s are not known: %s\n", human.Printable(o.Gateway), human.Printable(o.Err.Error()))
+		} else {
+			text += fmt.Sprintf("%s has another config. Its changes are:\n%s", human.Printable(o.Gateway), cmp.Or(paintDiff(o.Diff, p), "none\n"))
 		}
 	}
-	return text
+	return printf(c, "%s", text)
 }
 
-// diff returns the change of a gateway's effective configuration as a unified diff, without its header.
-func (ch *configChange) diff(l config.Layers) string {
-	format := func(site string, d *siteconfig.Document) string {
-		l.Site = site
-		return config.Format(l.Options(false), func(o config.Option) string {
-			path, _ := o.Value.(string)
-			name, isOfSite := strings.CutPrefix(path, config.SiteFilePrefix)
-			if isOfSite && d.Files[name].SHA256 != ch.committed().Files[name].SHA256 {
-				return "new content" // a checksum would let a reader of the diff guess a password
-			}
-			return ""
-		}, nil)
+// rollOutChange rolls a prepared change out, and prints the progress.
+func rollOutChange(c *cobra.Command, change *configpush.Change) error {
+	return explainChange(change, change.RollOut(c.Context(), newProgress(c).Logf))
+}
+
+// explainChange adds a hint to an error of package configpush.
+func explainChange(change *configpush.Change, err error) error {
+	e, ok := errors.AsType[*configpush.Error](err)
+	if !ok {
+		return err
 	}
-	before := format(l.Site, ch.committed())
-	_, hunks, _ := strings.Cut(udiff.Unified("before", "after", before, format(ch.next.Text, ch.next)), "+++ after\n")
-	return hunks
-}
-
-func changedLines(diff string) []string {
-	return slices.DeleteFunc(strings.Split(diff, "\n"), func(line string) bool { return len(line) < 2 || line[0] != '+' && line[0] != '-' })
+	switch e.Reason {
+	case configpush.NotValidated:
+		return unchanged(err)
+	case configpush.NotProposed:
+		return withHint(err, "nothing was changed")
+	case configpush.MaybeProposed:
+		return withHint(err, "`cistern config show` shows whether the change is on trial; `cistern config cancel` takes it back")
+	case configpush.RolledBack:
+		return withHint(err, "the gateways return to their former settings")
+	case configpush.RollbackPending:
+		return withHint(err, "the gateways return to their former settings by themselves, within "+human.Age(change.Next.Trial))
+	case configpush.MaybeCommitted:
+		return withHint(err, "the site may have confirmed it nevertheless: `cistern config show` shows that when a gateway answers")
+	}
+	return err
 }
 
 func paintDiff(diff string, p colors) string {
@@ -215,8 +161,19 @@ func paintDiff(diff string, p colors) string {
 	return b.String()
 }
 
-// rollOut rolls ch.next out, and commits it or rolls it back.
-func (ch *configChange) rollOut(c *cobra.Command) error {
-	t := &settingsTrial{client: ch.client, key: ch.key, document: ch.next, force: ch.flags.force, progress: newProgress(c), printed: map[string]string{}}
-	return t.run(c.Context())
+// confirmForeign asks for a confirmation if the site's settings lack a signature of this operator, since a change signs all of
+// them. A stolen gateway may have sent false ones.
+func confirmForeign(c *cobra.Command, now *siteconfig.Document, key *operator.Key) error {
+	if !configpush.NeedsReview(now, key) {
+		return nil
+	}
+	w := c.ErrOrStderr()
+	fmt.Fprintln(w, "The settings of this site are not signed with your key. Your change signs all of them:")
+	for line := range strings.Lines(now.Text) {
+		fmt.Fprintln(w, "    "+human.Printable(strings.TrimRight(line, "\n")))
+	}
+	for _, name := range slices.Sorted(maps.Keys(now.Files)) {
+		fmt.Fprintf(w, "    file %s, SHA-256 %s\n", human.Printable(name), human.Printable(now.Files[name].SHA256))
+	}
+	return confirm(c, "sign")
 }

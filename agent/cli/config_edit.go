@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/rollout/configpush"
 	"cistern/gossip/base/textfile"
 )
 
@@ -35,13 +36,13 @@ const editHeader = `# The effective configuration, with the origin of each value
 
 func newConfigEdit() *cobra.Command {
 	var dir, file string // dir is the temporary directory of file, if it is in one
-	c := configCommand{change: func(c *cobra.Command, change *configChange, args []string) (err error) {
+	c := configCommand{change: func(c *cobra.Command, change *configpush.Change, args []string) (err error) {
 		if len(args) > 0 {
 			file = args[0]
 			_, err = os.Stat(file)
 		} else if dir, err = os.MkdirTemp("", "cistern-"); err == nil {
 			file = filepath.Join(dir, "config.toml")
-			err = os.WriteFile(file, []byte(editHeader+revisionLine(change)+"\n\n"+siteconfig.Editable(change.layers)), 0o600)
+			err = os.WriteFile(file, []byte(editHeader+revisionLine(change)+"\n\n"+siteconfig.Editable(change.Layers)), 0o600)
 		}
 		if err != nil {
 			return err
@@ -49,11 +50,11 @@ func newConfigEdit() *cobra.Command {
 		if err := confirmStale(c, file, change); err != nil {
 			return err
 		}
-		change.file = file
-		if change.text, err = editText(c, file); err != nil {
+		change.File = file
+		if change.Text, err = editText(c, file); err != nil {
 			return err
 		}
-		return change.draft.Edit(change.layers, change.file, change.text)
+		return change.Draft.Edit(change.Layers, change.File, change.Text)
 	}}.build(&cobra.Command{
 		Use:   "edit [FILE]",
 		Short: "edit the configuration of all gateways",
@@ -74,17 +75,17 @@ func newConfigEdit() *cobra.Command {
 
 const revisionPrefix = "# Based on revision "
 
-func revisionLine(change *configChange) string {
-	return fmt.Sprintf("%s%d of the site config.", revisionPrefix, change.committed().Revision)
+func revisionLine(change *configpush.Change) string {
+	return fmt.Sprintf("%s%d of the site config.", revisionPrefix, change.Committed().Revision)
 }
 
 // confirmStale asks before a kept text is used whose site config has changed since.
-func confirmStale(c *cobra.Command, file string, change *configChange) error {
+func confirmStale(c *cobra.Command, file string, change *configpush.Change) error {
 	text, err := textfile.Read(file, settingsBytesMax)
 	if err != nil || !bytes.Contains(text, []byte(revisionPrefix)) || bytes.Contains(text, []byte(revisionLine(change))) {
 		return err
 	}
-	writeLine(c.ErrOrStderr(), "%s is older than revision %d of the site config. Using it undoes the changes that were made since.", file, change.committed().Revision)
+	writeLine(c.ErrOrStderr(), "%s is older than revision %d of the site config. Using it undoes the changes that were made since.", file, change.Committed().Revision)
 	return confirm(c, "undo")
 }
 

@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/rollout/configpush"
 )
 
 const configSetHelp = `Set changes settings of all gateways of the site, or of a gateway on its own.
@@ -85,6 +86,8 @@ func newConfigUnset() *cobra.Command {
 
 // stepsCommand returns c as a command whose change does not depend on the present config.
 func stepsCommand(c *cobra.Command, edit func(d siteconfig.Editor, args []string) error) *cobra.Command {
-	change := func(_ *cobra.Command, change *configChange, args []string) error { return edit(change.draft, args) }
+	change := func(_ *cobra.Command, change *configpush.Change, args []string) error {
+		return edit(change.Draft, args)
+	}
 	return configCommand{change: change, changeBlind: edit}.build(c)
 }

@@ -14,6 +14,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/rollout/configpush"
 	"cistern/gossip/base/human"
 )
 
@@ -115,7 +116,7 @@ func (s *shownConfig) writeHeader(b *strings.Builder) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
 		if r := s.Reports[name]; r.Revision != revision || r.Phase != siteconfig.Running {
-			fmt.Fprintf(b, "# %s %s\n", human.Printable(name), describeReport(r))
+			fmt.Fprintf(b, "# %s %s\n", human.Printable(name), configpush.DescribeReport(r))
 		}
 	}
 }
@@ -129,21 +130,6 @@ func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 	for line := range strings.Lines(text) {
 		b.WriteString(human.Printable(strings.TrimSuffix(line, "\n")) + "\n")
 	}
-}
-
-func describeReport(r siteconfig.Report) string {
-	text := map[siteconfig.Phase]string{
-		siteconfig.Ready: "can use revision %d", siteconfig.Starting: "starts with revision %d",
-		siteconfig.Running: "runs revision %d", siteconfig.Refused: "does not use revision %d",
-	}[r.Phase]
-	if r.Revision == 0 {
-		return "runs without settings of the site"
-	}
-	text = fmt.Sprintf(text, r.Revision)
-	if r.Reason != "" {
-		text += ": " + human.Printable(human.OneLine(r.Reason))
-	}
-	return text
 }
 
 // describeOutcome returns the state of a change through the centre.

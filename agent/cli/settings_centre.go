@@ -3,20 +3,17 @@ package cli
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/rollout/configpush"
 	"cistern/agent/uplink/sender"
-	"cistern/bridge/downlink"
 	"cistern/gossip/base/human"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -63,11 +60,10 @@ func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *sitecon
 		return err
 	}
 	defer centre.Close()
-	sealed, err := seal(c.Context(), &gateway.remote, &cfg, o)
+	order, err := seal(c.Context(), &gateway.remote, &cfg, o)
 	if err != nil {
 		return err
 	}
-	order := &sender.Command{ID: sender.NewID(), Topic: downlink.RequestPrefix + siteconfig.OrderTopic, Payload: sealed, QoS: 1}
 	if err := give(c.Context(), centre, order, t.desk.wait > 0); err != nil {
 		return err
 	}
@@ -97,9 +93,9 @@ func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *sender.Sender, cfg
 	if err := failureOf(&r); err != nil {
 		return err
 	}
-	var outcome siteconfig.Outcome
-	if err := json.Unmarshal(r.Answer, &outcome); err != nil {
-		return &exitError{errors.New("the site's answer can't be read"), whereResultIs(cfg), exitWaiting}
+	outcome, err := configpush.UpstreamOutcome(&r)
+	if err != nil {
+		return &exitError{err, whereResultIs(cfg), exitWaiting}
 	}
 	switch line := site + ": " + describeOutcome(outcome); outcome.State {
 	case siteconfig.OnTrial:
@@ -111,8 +107,8 @@ func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *sender.Sender, cfg
 	}
 }
 
-// seal gives an order its site and revision, and returns it signed and encrypted.
-func seal(ctx context.Context, keys *remote, cfg *config.Config, o *siteconfig.Order) ([]byte, error) {
+// seal loads the keys that the flags name, and returns the command that carries o to the site.
+func seal(ctx context.Context, keys *remote, cfg *config.Config, o *siteconfig.Order) (*sender.Command, error) {
 	by, err := keys.operator.load()
 	if err != nil {
 		return nil, err
@@ -128,9 +124,5 @@ func seal(ctx context.Context, keys *remote, cfg *config.Config, o *siteconfig.O
 	if err != nil {
 		return nil, usageError("", "%w", err)
 	}
-	o.Site, o.Revision = cfg.Gateway.Site, time.Now().Unix()+1
-	if err := retry.Sleep(ctx, time.Until(time.Unix(o.Revision, 0))); err != nil { // so the next command has a higher revision
-		return nil, err
-	}
-	return o.Seal(by, siteKey)
+	return configpush.UpstreamCommand(ctx, o, cfg.Gateway.Site, by, siteKey)
 }

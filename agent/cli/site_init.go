@@ -16,6 +16,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/install/service"
+	"cistern/agent/rollout/configpush"
 	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
 	"cistern/bridge/auth/operator"
@@ -250,31 +251,31 @@ func (i *siteInit) adopt(c *cobra.Command, client *api.Client) error {
 	if err != nil {
 		return err
 	}
-	change, err := newConfigChange(ctx, &rolloutFlags{within: siteconfig.TrialDefault, force: true}, client, nil) // no value changes
+	change, err := configpush.Begin(ctx, client, configpush.Options{Timeout: siteconfig.TrialDefault, Force: true}) // no value changes
 	if err != nil {
 		return err
 	}
 	own := slices.DeleteFunc(slices.Clone(store.Users), func(e users.Entry) bool { return e.FollowsFile || e.IsIgnored })
-	if len(own) == 0 && change.site.Inherited == nil {
+	if len(own) == 0 && change.Site.Inherited == nil {
 		return nil
 	}
-	if change.key, err = store.operatorKey(); err != nil {
+	if change.Key, err = store.operatorKey(); err != nil {
 		return err
 	}
 	if len(own) > 0 {
-		if err := store.put(ctx, hashesOf(own), change.key); err != nil {
+		if err := store.put(ctx, hashesOf(own), change.Key); err != nil {
 			return err
 		}
 		writeLine(out, "The site has the gateway's users: see `cistern user`.")
 	}
-	if change.site.Inherited == nil {
+	if change.Site.Inherited == nil {
 		return nil
 	}
-	if change.next, err = change.draft.Document(change.site.ID, change.site.NextRevision(), change.flags.within); err != nil {
+	if change.Next, err = change.Draft.Document(change.Site.ID, change.Site.NextRevision(), change.Timeout); err != nil {
 		return err
 	}
 	writeLine(out, "The site gets the gateway's site config: see `cistern config show --site-only`.")
-	return change.rollOut(c)
+	return rollOutChange(c, change)
 }
 
 // makeFiles returns the files for the gateway's folder, and the paths of the operator's keys that are on this machine.

@@ -1,4 +1,4 @@
-package cli
+package configpush
 
 import (
 	"context"
@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"cistern/agent/api"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
@@ -19,31 +17,14 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// confirmForeign asks for a confirmation if the site's settings lack a signature of this operator, since a change signs all of
-// them. A stolen gateway may have sent false ones.
-func confirmForeign(c *cobra.Command, now *siteconfig.Document, key *operator.Key) error {
-	if key == nil || now.HasSameSettings(new(siteconfig.Document)) || now.Verify(operator.PublicKeys{key.Public()}) == nil {
-		return nil
-	}
-	w := c.ErrOrStderr()
-	fmt.Fprintln(w, "The settings of this site are not signed with your key. Your change signs all of them:")
-	for line := range strings.Lines(now.Text) {
-		fmt.Fprintln(w, "    "+human.Printable(strings.TrimRight(line, "\n")))
-	}
-	for _, name := range slices.Sorted(maps.Keys(now.Files)) {
-		fmt.Fprintf(w, "    file %s, SHA-256 %s\n", human.Printable(name), human.Printable(now.Files[name].SHA256))
-	}
-	return confirm(c, "sign")
-}
-
-// settingsTrial follows the trial of a document, and confirms it.
-type settingsTrial struct {
+// push follows the trial of a document, and confirms it.
+type push struct {
 	client   *api.Client
 	key      *operator.Key // nil if the operator has none
 	document *siteconfig.Document
-	progress *progress
+	logf     Logf
 	printed  map[string]string // the last line of each gateway
-	force    bool              // see status.Proposal
+	force    bool              // see api.Proposal
 	waitsFor string            // the last reason that was printed
 
 	mayBeConfirmed bool // a confirmation had no answer
@@ -52,14 +33,16 @@ type settingsTrial struct {
 // cancelTimeout is for cancelling a trial, also after Ctrl-C.
 const cancelTimeout = 20 * time.Second
 
+const pollInterval = time.Second
+
 // run proposes the document, waits until all gateways run it, and confirms it. After an error it cancels the trial.
-func (t *settingsTrial) run(called context.Context) error {
+func (t *push) run(called context.Context) error {
 	t.sign(t.document)
 	if err := api.ProposeSettings.Send(called, t.client, api.Proposal{Document: *t.document, Force: t.force}); err != nil {
 		if isUnclear(err) {
-			return withHint(err, "`cistern config show` shows whether the change is on trial; `cistern config cancel` takes it back")
+			return &Error{Reason: MaybeProposed, Err: err}
 		}
-		return withHint(err, "nothing was changed")
+		return &Error{Reason: NotProposed, Err: err}
 	}
 	ctx, done := context.WithTimeout(called, t.document.Trial)
 	defer done()
@@ -81,7 +64,7 @@ func isUnclear(err error) bool {
 
 // takeBack cancels the trial, and returns reason with its result. It returns nil if the site has confirmed the change: the
 // answer to the confirmation was lost. The confirmation is stored before the cancellation, since one gateway sends both.
-func (t *settingsTrial) takeBack(ctx context.Context, reason error) error {
+func (t *push) takeBack(ctx context.Context, reason error) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
 	for {
@@ -91,28 +74,28 @@ func (t *settingsTrial) takeBack(ctx context.Context, reason error) error {
 		case err == nil && t.isInEffect(site):
 			return nil
 		case err == nil && cancelErr == nil:
-			return withHint(reason, "the gateways return to their former settings")
+			return &Error{Reason: RolledBack, Err: reason}
 		case retry.Sleep(ctx, pollInterval) == nil:
 		case t.mayBeConfirmed:
-			return withHint(reason, "the site may have confirmed it nevertheless: `cistern config show` shows that when a gateway answers")
+			return &Error{Reason: MaybeCommitted, Err: reason}
 		default:
-			return withHint(reason, fmt.Sprintf("the gateways return to their former settings by themselves, within %s", human.Age(t.document.Trial)))
+			return &Error{Reason: RollbackPending, Err: reason}
 		}
 	}
 }
 
 // isInEffect reports whether the site has confirmed the document, and prints that.
-func (t *settingsTrial) isInEffect(site *siteconfig.Site) bool {
+func (t *push) isInEffect(site *siteconfig.Site) bool {
 	if site.Confirmed == nil || site.Confirmed.Revision != t.document.Revision {
 		return false
 	}
-	t.progress.Logf("revision %d is in effect on %s", t.document.Revision, human.Plural(len(site.Alive), "gateway"))
+	t.logf("revision %d is in effect on %s", t.document.Revision, human.Plural(len(site.Alive), "gateway"))
 	return true
 }
 
 // confirm waits until every gateway that is up runs the document, and confirms it. Each request has a new connection, so
 // the operator is not locked out.
-func (t *settingsTrial) confirm(ctx context.Context) error {
+func (t *push) confirm(ctx context.Context) error {
 	revision := t.document.Revision
 	reason := ""
 	note := func(err error) { // the end of the trial also ends a request, but that is no reason
@@ -161,7 +144,7 @@ func notInTime(site *siteconfig.Site, missing []string) string {
 }
 
 // commitIfHealthy confirms the document if the site passes its health check. Otherwise the error says what does not flow.
-func (t *settingsTrial) commitIfHealthy(ctx context.Context) error {
+func (t *push) commitIfHealthy(ctx context.Context) error {
 	health, err := api.CheckRollout.Send(ctx, t.client)
 	if err != nil {
 		return err
@@ -174,28 +157,28 @@ func (t *settingsTrial) commitIfHealthy(ctx context.Context) error {
 	err = t.sendConfirmation(ctx)
 	t.mayBeConfirmed = t.mayBeConfirmed || err != nil && isUnclear(err)
 	if err == nil && health.IsUpstreamUnchecked && !t.force {
-		t.progress.Logf("not checked: the upstream, since it was not connected before; see `cistern status`")
+		t.logf("not checked: the upstream, since it was not connected before; see `cistern status`")
 	}
 	return err
 }
 
 // printWait prints the reason for which the command waits, once.
-func (t *settingsTrial) printWait(reason string) {
+func (t *push) printWait(reason string) {
 	if reason != t.waitsFor && reason != api.Watching {
 		t.waitsFor = reason
-		t.progress.Logf("waiting: %s (--force skips this check)", reason)
+		t.logf("waiting: %s (--force skips this check)", reason)
 	}
 }
 
 // sign signs a document, if the operator has a key.
-func (t *settingsTrial) sign(d *siteconfig.Document) {
+func (t *push) sign(d *siteconfig.Document) {
 	if t.key != nil {
 		d.Sign(t.key)
 	}
 }
 
 // sendConfirmation confirms the document.
-func (t *settingsTrial) sendConfirmation(ctx context.Context) error {
+func (t *push) sendConfirmation(ctx context.Context) error {
 	confirmed := t.document.WithoutContent()
 	confirmed.Confirmed = true
 	t.sign(confirmed)
@@ -203,23 +186,37 @@ func (t *settingsTrial) sendConfirmation(ctx context.Context) error {
 }
 
 // show prints the gateways' progress. It returns an error if one of them has refused the document.
-func (t *settingsTrial) show(site *siteconfig.Site) error {
+func (t *push) show(site *siteconfig.Site) error {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
 		r := site.Reports[name]
 		if r.Revision != t.document.Revision {
 			continue
 		}
 		if r.Phase == siteconfig.Refused {
-			return fmt.Errorf("%s %s", name, describeReport(r))
+			return fmt.Errorf("%s %s", name, DescribeReport(r))
 		}
 		short := r
 		short.Reason = ""
-		if line := describeReport(short); r.Phase != siteconfig.Ready && t.printed[name] != line {
+		if line := DescribeReport(short); r.Phase != siteconfig.Ready && t.printed[name] != line {
 			t.printed[name] = line
-			t.progress.Logf("%s: %s", name, line)
+			t.logf("%s: %s", name, line)
 		}
 	}
 	return nil
 }
 
-const pollInterval = time.Second
+// DescribeReport returns a gateway's state during a rollout, to follow the gateway's name.
+func DescribeReport(r siteconfig.Report) string {
+	text := map[siteconfig.Phase]string{
+		siteconfig.Ready: "can use revision %d", siteconfig.Starting: "starts with revision %d",
+		siteconfig.Running: "runs revision %d", siteconfig.Refused: "does not use revision %d",
+	}[r.Phase]
+	if r.Revision == 0 {
+		return "runs without settings of the site"
+	}
+	text = fmt.Sprintf(text, r.Revision)
+	if r.Reason != "" {
+		text += ": " + human.Printable(human.OneLine(r.Reason))
+	}
+	return text
+}

@@ -1,16 +1,13 @@
-package cli
+package configpush
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
-	"io"
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
-
-	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
 	"cistern/agent/config/siteconfig"
@@ -66,8 +63,8 @@ func TestLostConfirmation(t *testing.T) {
 			api.CancelSettings.Handle(server, site.Cancel)
 			serve(t, server)
 			var out strings.Builder
-			trial := &settingsTrial{client: api.NewRemoteClient("a", l.Dial), document: &siteconfig.Document{Revision: 1, Trial: siteconfig.TrialDefault},
-				progress: &progress{out: &out, meter: io.Discard}, printed: map[string]string{}}
+			trial := &push{client: api.NewRemoteClient("a", l.Dial), document: &siteconfig.Document{Revision: 1, Trial: siteconfig.TrialDefault},
+				logf: func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }, printed: map[string]string{}}
 			err := trial.run(t.Context())
 			if isInEffect := strings.Contains(out.String(), "revision 1 is in effect"); isInEffect == isLost || (err != nil) != isLost {
 				t.Errorf("lost %v: got %v, and the output\n%s", isLost, err, out.String())
@@ -76,47 +73,16 @@ func TestLostConfirmation(t *testing.T) {
 	}
 }
 
-// TestConfirmForeign: a stolen gateway may return invented settings, which the operator would sign with the next change.
-func TestConfirmForeign(t *testing.T) {
-	own, err := operator.Generate("anna")
-	await.NoError(t, err)
-	other, err := operator.Generate("ben")
-	await.NoError(t, err)
-	if err := confirmForeign(&cobra.Command{}, new(siteconfig.Document), own); err != nil {
-		t.Errorf("no settings yet: %v", err)
-	}
-	for name, test := range map[string]struct {
-		signer, key *operator.Key
-		revision    int64
-		answer      string
-		wantAsk     bool
-		wantErr     bool
-	}{
-		"own settings":           {own, own, 3, "", false, false},
-		"revision 0":             {nil, own, 0, "no\n", true, true},
-		"operator without a key": {nil, nil, 3, "", false, false},
-		"other operator":         {other, own, 3, "sign\n", true, false},
-		"other operator, no":     {other, own, 3, "\n", true, true},
-		"no signature":           {nil, own, 3, "no\n", true, true},
-	} {
-		d := &siteconfig.Document{Revision: test.revision, Text: "[uplink.kafka]\nbrokers = ['thief\x1b[2K']\n",
-			Files: map[string]siteconfig.File{"users": siteconfig.NewFile([]byte("evil"))}}
-		if test.signer != nil {
-			d.Sign(test.signer)
-		}
-		var out bytes.Buffer
-		c := &cobra.Command{}
-		c.SetContext(t.Context())
-		c.SetIn(strings.NewReader(test.answer))
-		c.SetErr(&out)
-		if err := confirmForeign(c, d, test.key); (err != nil) != test.wantErr {
-			t.Errorf("%s: got error %v, want one: %t", name, err, test.wantErr)
-		}
-		isShown := strings.Contains(out.String(), `brokers = ['thief\x1b[2K']`) && strings.Contains(out.String(), "file users, SHA-256 ")
-		if isShown != test.wantAsk || strings.Contains(out.String(), "\x1b") {
-			t.Errorf("%s: got output %q", name, out.String())
-		}
-	}
-}
-
 func admitAll(tls.ConnectionState) (operator.PublicKey, error) { return operator.PublicKey{}, nil }
+
+// serve runs a fake gateway's server until the test ends.
+func serve(t *testing.T, server *api.Server) {
+	await.NoError(t, server.Listen())
+	ended := make(chan error, 1)
+	go func() { ended <- server.Run(t.Context()) }()
+	t.Cleanup(func() {
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -1,0 +1,152 @@
+// Package configpush drives a change of the site config from the operator's side. Package rollout is the gateway's side.
+//
+// With a connection to a gateway, a [Change] validates the new config, proposes it, waits until all gateways run it and
+// pass the health check, and commits it. After a failure it rolls the change back.
+//
+// Without one, [UpstreamCommand] packs the change into a command that the site fetches from its upstream cluster. The site then
+// commits or rolls back by itself.
+package configpush
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/aymanbagabas/go-udiff"
+
+	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/agent/config/siteconfig"
+	"cistern/bridge/auth/operator"
+)
+
+// Logf reports one step of a rollout, as a line without a trailing newline.
+type Logf func(format string, args ...any)
+
+// Options control a rollout.
+type Options struct {
+	Key     *operator.Key // signs the site config; nil if the operator has none
+	Timeout time.Duration // the gateways roll back unless the change is committed within this time
+	Force   bool          // commit without the health check
+}
+
+// Change is a change of the site config. Call [Begin], edit Draft, and then call Prepare and RollOut.
+type Change struct {
+	Options
+	Client *api.Client
+	Site   *siteconfig.Site
+	Layers config.Layers // of the gateway, with the committed site config
+	Draft  *siteconfig.Draft
+
+	File, Text string               // the source of the edits, for positions in errors; "" if there is none
+	Next       *siteconfig.Document // set by Prepare; nil if nothing changes
+}
+
+// Begin reads the current config from a gateway.
+func Begin(ctx context.Context, client *api.Client, o Options) (ch *Change, err error) {
+	ch = &Change{Options: o, Client: client}
+	if ch.Site, err = api.GetSettings.Send(ctx, client); err != nil {
+		return nil, err
+	}
+	if ch.Layers, err = client.Layers(ctx); err != nil {
+		return nil, err
+	}
+	ch.Layers.Site = ch.Committed().Text
+	ch.Draft, err = siteconfig.Edit(ch.Committed())
+	return ch, err
+}
+
+// Committed returns the site config that is in effect. It is never nil.
+func (ch *Change) Committed() *siteconfig.Document {
+	return cmp.Or(ch.Site.Confirmed, ch.Site.Inherited, new(siteconfig.Document))
+}
+
+// NeedsReview reports whether d has options that key has not signed. A change signs the whole site config, so the operator
+// should read it first: a stolen gateway may have returned a forged one.
+func NeedsReview(d *siteconfig.Document, key *operator.Key) bool {
+	if key == nil || d.HasSameSettings(new(siteconfig.Document)) {
+		return false
+	}
+	return d.Verify(operator.PublicKeys{key.Public()}) != nil
+}
+
+// Prepare has the gateway validate the draft, and sets ch.Next. If validation fails, it returns an [*Error] with reason
+// NotValidated, which wraps [config.Errors] if the draft is invalid.
+func (ch *Change) Prepare(ctx context.Context) error {
+	revision := ch.Site.NextRevision()
+	if err := operator.CheckRevision(uint64(revision), time.Now()); err != nil {
+		return err
+	}
+	next, err := ch.Draft.Document(ch.Site.ID, revision, ch.Timeout)
+	if err != nil || next.HasSameSettings(ch.Committed()) && ch.Site.Inherited == nil {
+		return err
+	}
+	errs, err := api.ValidateSettings.Send(ctx, ch.Client, *next)
+	if err != nil {
+		return &Error{Reason: NotValidated, Err: err}
+	}
+	if errs = slices.DeleteFunc(errs, func(e *config.Error) bool { return e == nil }); len(errs) > 0 {
+		after := ch.Layers
+		after.Site = next.Text
+		after.Locate(errs, ch.File, []byte(ch.Text))
+		return &Error{Reason: NotValidated, Err: errs}
+	}
+	ch.Next = next
+	return nil
+}
+
+// RollOut rolls ch.Next out to all gateways, and commits it or rolls it back. A failure is an [*Error].
+func (ch *Change) RollOut(ctx context.Context, logf Logf) error {
+	p := &push{client: ch.Client, key: ch.Key, document: ch.Next, force: ch.Force, logf: logf, printed: map[string]string{}}
+	return p.run(ctx)
+}
+
+// GatewayDiff is the effect of a change on one gateway.
+type GatewayDiff struct {
+	Gateway string
+	Diff    string // a unified diff without its header; "" if no value changes
+	Err     error  // set if the gateway's config could not be read
+}
+
+// Diff returns the effect of ch.Next on the effective config of the connected gateway, as a unified diff without its header.
+// Gateways may have different local configs, and a list in the site config replaces all of theirs. So others has
+// the gateways on which the effect is different or unknown.
+func (ch *Change) Diff(ctx context.Context) (own string, others []GatewayDiff) {
+	own = ch.diff(ch.Layers)
+	if len(ch.Site.Alive) < 2 {
+		return own, nil
+	}
+	gateways := api.GatewaysFunc(func(name string) (*api.Client, error) { return ch.Client.Of(name), nil })
+	for _, r := range api.Ask(gateways, ch.Site.Alive, func(c *api.Client) (config.Layers, error) { return c.Layers(ctx) }) {
+		if r.Err != nil {
+			others = append(others, GatewayDiff{Gateway: r.Gateway, Err: r.Err})
+		} else if other := ch.diff(r.Answer); !slices.Equal(changedLines(other), changedLines(own)) {
+			others = append(others, GatewayDiff{Gateway: r.Gateway, Diff: other})
+		}
+	}
+	return own, others
+}
+
+// diff returns the change of a gateway's effective configuration as a unified diff, without its header.
+func (ch *Change) diff(l config.Layers) string {
+	format := func(site string, d *siteconfig.Document) string {
+		l.Site = site
+		return config.Format(l.Options(false), func(o config.Option) string {
+			path, _ := o.Value.(string)
+			name, isOfSite := strings.CutPrefix(path, config.SiteFilePrefix)
+			if isOfSite && d.Files[name].SHA256 != ch.Committed().Files[name].SHA256 {
+				return "new content" // a checksum would let a reader of the diff guess a password
+			}
+			return ""
+		}, nil)
+	}
+	before := format(l.Site, ch.Committed())
+	_, hunks, _ := strings.Cut(udiff.Unified("before", "after", before, format(ch.Next.Text, ch.Next)), "+++ after\n")
+	return hunks
+}
+
+func changedLines(diff string) []string {
+	return slices.DeleteFunc(strings.Split(diff, "\n"), func(line string) bool { return len(line) < 2 || line[0] != '+' && line[0] != '-' })
+}
