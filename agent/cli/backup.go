@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/admin/backup"
+	"cistern/agent/admin/useradmin"
 	"cistern/agent/api"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/human"
@@ -105,13 +105,13 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err != nil {
 		return unchanged(err)
 	}
-	store, err := openUserStore(c.Context(), change.Client, &flags.remote, false)
+	store, err := useradmin.Open(c.Context(), change.Client, flags.remote.operator.load, false)
 	if err != nil {
 		return err
 	}
-	key, err := store.signingKey()
+	key, err := store.SigningKey()
 	if err != nil {
-		return err
+		return flags.remote.explainUsers(err)
 	}
 	change.File, change.Text = path+":"+backup.ConfigFile, want.Config.Text
 	if err := change.Draft.Restore(change.Layers, &current.Config, &want.Config, change.File); err != nil {
@@ -120,7 +120,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err := previewChange(c, change); err != nil {
 		return err
 	}
-	out, hashes := c.OutOrStdout(), changedUsers(users.Parse("", current.Users), wantUsers)
+	out, hashes := c.OutOrStdout(), useradmin.Diff(users.Parse("", current.Users), wantUsers)
 	if change.Next == nil && len(hashes) == 0 {
 		return writeLine(out, "nothing to change: the site has this configuration and these users already")
 	}
@@ -133,8 +133,8 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	}
 	// The users come first: the health check of the configuration needs devices that can log in.
 	if len(hashes) > 0 {
-		if err := store.put(c.Context(), hashes, key); err != nil {
-			return err
+		if err := store.Put(c.Context(), hashes, key); err != nil {
+			return flags.remote.explainUsers(err)
 		}
 		writeLine(out, "the users are restored")
 	}
@@ -159,17 +159,6 @@ func readBackup(path string) (*backup.Backup, *users.File, error) {
 	}
 	all := users.Parse(path+":"+backup.UsersFile, b.Users)
 	return b, all, all.Problem()
-}
-
-// changedUsers returns the hashes that make the users of want out of those of current.
-func changedUsers(current, want *users.File) map[string]string {
-	hashes := want.Hashes()
-	for name, has := range current.Hashes() {
-		if hashes[name] = cmp.Or(hashes[name], users.Removed); hashes[name] == has {
-			delete(hashes, name)
-		}
-	}
-	return hashes
 }
 
 func printUserChanges(w io.Writer, hashes map[string]string) {

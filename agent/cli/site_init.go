@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/admin/useradmin"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
@@ -247,7 +248,7 @@ func (i *siteInit) installHere(c *cobra.Command) error {
 // ignore them.
 func (i *siteInit) adopt(c *cobra.Command, client *api.Client) error {
 	ctx, out := c.Context(), c.OutOrStdout()
-	store, err := openUserStore(ctx, client, &remote{operator: i.key}, true)
+	store, err := useradmin.Open(ctx, client, i.key.load, true)
 	if err != nil {
 		return err
 	}
@@ -259,11 +260,11 @@ func (i *siteInit) adopt(c *cobra.Command, client *api.Client) error {
 	if len(own) == 0 && change.Site.Inherited == nil {
 		return nil
 	}
-	if change.Key, err = store.operatorKey(); err != nil {
+	if change.Key, err = store.OperatorKey(); err != nil {
 		return err
 	}
 	if len(own) > 0 {
-		if err := store.put(ctx, hashesOf(own), change.Key); err != nil {
+		if err := store.Put(ctx, useradmin.Hashes(own), change.Key); err != nil {
 			return err
 		}
 		writeLine(out, "The site has the gateway's users: see `cistern user`.")

@@ -6,15 +6,13 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/admin/useradmin"
 	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
 	"cistern/bridge/auth/operator"
@@ -63,7 +61,7 @@ func newUser() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return store.print(c, asJSON)
+			return printUsers(c, store, asJSON)
 		},
 	}
 	flags.add(c)
@@ -106,12 +104,12 @@ func (f *userFlags) add(c *cobra.Command) {
 }
 
 // open reads the users of the gateway.
-func (f *userFlags) open(ctx context.Context, withHashes bool) (*userStore, error) {
+func (f *userFlags) open(ctx context.Context, withHashes bool) (*useradmin.Store, error) {
 	client, err := f.client()
 	if err != nil {
 		return nil, f.explainService(err)
 	}
-	s, err := openUserStore(ctx, client, &f.remote, withHashes)
+	s, err := useradmin.Open(ctx, client, f.remote.operator.load, withHashes)
 	if explained := f.explainService(err); explained != err || !errors.Is(err, api.ErrNotRunning) {
 		return s, explained
 	}
@@ -119,30 +117,8 @@ func (f *userFlags) open(ctx context.Context, withHashes bool) (*userStore, erro
 		"To write a password file instead, add --file users", exitNotRunning}
 }
 
-// userStore is the user store of a running gateway.
-type userStore struct {
-	*users.List
-	client *api.Client
-	remote *remote
-	readAt time.Time
-}
-
-// openUserStore reads the users of a gateway. Reading their hashes is an export, which needs an operator's key on a remote gateway.
-func openUserStore(ctx context.Context, client *api.Client, r *remote, withHashes bool) (s *userStore, err error) {
-	s = &userStore{client: client, remote: r, readAt: time.Now()}
-	if withHashes {
-		s.List, err = api.ExportUsers.Send(ctx, client, struct{}{})
-	} else {
-		s.List, err = api.GetUsers.Send(ctx, client)
-	}
-	if err == nil && s.List == nil {
-		err = errors.New("the gateway has returned no users")
-	}
-	return s, err
-}
-
-// print prints the names of the users to stdout, and all else to stderr. So scripts get one name per line.
-func (s *userStore) print(c *cobra.Command, asJSON bool) error {
+// printUsers prints the names of the users to stdout, and all else to stderr. So scripts get one name per line.
+func printUsers(c *cobra.Command, s *useradmin.Store, asJSON bool) error {
 	var names, ignored []string
 	for _, e := range s.Users {
 		switch {
@@ -163,7 +139,7 @@ func (s *userStore) print(c *cobra.Command, asJSON bool) error {
 	if len(ignored) > 0 {
 		writeLine(notes, "These users can't log in, because no operator has signed them: %s.", strings.Join(ignored, ", "))
 	}
-	logins, err := api.GetLogins.Send(c.Context(), s.client, api.UserQuery{})
+	logins, err := s.Logins(c.Context(), "")
 	if err != nil || logins == nil {
 		return err
 	}
@@ -176,64 +152,24 @@ func (s *userStore) print(c *cobra.Command, asJSON bool) error {
 	return nil
 }
 
-// signingKey returns the operator's key if the site needs signatures, and otherwise nil.
-func (s *userStore) signingKey() (*operator.Key, error) {
-	if !s.NeedsSignature {
-		return nil, nil
+// explainUsers adds a hint to an error of package useradmin.
+func (r *remote) explainUsers(err error) error {
+	if partial, ok := errors.AsType[*useradmin.PartialError](err); ok {
+		return withHint(err, fmt.Sprintf("%d of %d users were changed: run the command again", partial.Done, partial.Total))
 	}
-	return s.operatorKey()
-}
-
-// operatorKey returns the operator's key, which has to exist.
-func (s *userStore) operatorKey() (*operator.Key, error) {
-	k, err := s.remote.operator.load()
-	if err == nil && k == nil {
-		hint := operator.WhereIsKey
-		if s.remote.gateway == "" {
-			hint = "run this command on the machine with your operator's key, with --gateway HOST --key-file site.key"
-		}
-		err = withHint(errors.New("the users of this site need the signature of an operator"), hint)
+	switch {
+	case errors.As(err, new(*useradmin.UnknownUserError)):
+		return withHint(err, "`cistern user` lists them")
+	case errors.Is(err, useradmin.ErrNoKey) && r.gateway == "":
+		return withHint(err, "run this command on the machine with your operator's key, with --gateway HOST --key-file site.key")
+	case errors.Is(err, useradmin.ErrNoKey):
+		return withHint(err, operator.WhereIsKey)
 	}
-	return k, err
-}
-
-// put gives users new hashes, or users.Removed. It signs them with k unless that is nil.
-func (s *userStore) put(ctx context.Context, hashes map[string]string, k *operator.Key) error {
-	changes, err := s.changes(hashes, k)
-	if err != nil { // a revision is in the future, which is fine if this operator has signed it
-		if s, err = openUserStore(ctx, s.client, s.remote, true); err != nil {
-			return err
-		}
-		if changes, err = s.changes(hashes, k); err != nil {
-			return err
-		}
-	}
-	done := 0
-	for part := range slices.Chunk(changes, api.MaxUserChanges) {
-		if err := api.PutUsers.Send(ctx, s.client, part); err != nil {
-			if done > 0 {
-				return withHint(err, fmt.Sprintf("%d of %d users were changed: run the command again", done, len(changes)))
-			}
-			return err
-		}
-		done += len(part)
-	}
-	return nil
-}
-
-func (s *userStore) changes(hashes map[string]string, k *operator.Key) (all []users.Change, err error) {
-	for _, name := range slices.Sorted(maps.Keys(hashes)) {
-		c, err := s.Change(name, hashes[name], k, s.readAt)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, c)
-	}
-	return all, nil
+	return err
 }
 
 // noteFile prints a note if a user that was just changed is in the gateway's password file.
-func (s *userStore) noteFile(w io.Writer, name string) {
+func noteFile(w io.Writer, s *useradmin.Store, name string) {
 	if s.Find(name).IsInFile {
 		writeLine(w, "The line for %s in the gateway's password_file has no effect any more. Delete it, so that it can't come back with a new site.", name)
 	}

@@ -71,17 +71,17 @@ func addToStore(c *cobra.Command, flags *userFlags, name string, generate bool) 
 	if err != nil {
 		return err
 	}
-	k, err := store.signingKey()
+	k, err := store.SigningKey()
 	if err != nil {
-		return err
+		return flags.remote.explainUsers(err)
 	}
-	notes, err := setPassword(c, generate, func(hash string) error { return store.put(c.Context(), map[string]string{name: hash}, k) })
+	notes, err := setPassword(c, generate, func(hash string) error { return store.Put(c.Context(), map[string]string{name: hash}, k) })
 	if err != nil {
 		return err
 	}
 	writeLine(notes, "%s can connect with this password", name)
-	store.noteFile(notes, name)
-	logins, err := api.GetLogins.Send(c.Context(), store.client, api.UserQuery{User: name})
+	noteFile(notes, store, name)
+	logins, err := store.Logins(c.Context(), name)
 	if err != nil || logins == nil {
 		return writeLine(notes, "Its topics depend on acl_file in [mqtt] of the gateway.")
 	}

@@ -42,12 +42,8 @@ func newUserImport() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			k, err := store.signingKey()
-			if err != nil {
-				return err
-			}
-			if err := store.put(c.Context(), hashes, k); err != nil {
-				return err
+			if err := store.Import(c.Context(), hashes); err != nil {
+				return flags.remote.explainUsers(err)
 			}
 			return printf(c, "%s imported\n", human.Plural(len(hashes), "user"))
 		},

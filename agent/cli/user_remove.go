@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"fmt"
-
 	"github.com/spf13/cobra"
 
 	"cistern/bridge/auth/users"
@@ -44,16 +42,9 @@ func removeUser(c *cobra.Command, flags *userFlags, name string) error {
 	if err != nil {
 		return err
 	}
-	if e := store.Find(name); e.Name == "" || e.IsRemoved && !e.IsIgnored {
-		return withHint(fmt.Errorf("%w: %q", users.ErrNoUser, name), "`cistern user` lists them")
+	if err := store.Remove(c.Context(), name); err != nil {
+		return flags.remote.explainUsers(err)
 	}
-	k, err := store.signingKey()
-	if err != nil {
-		return err
-	}
-	if err := store.put(c.Context(), map[string]string{name: users.Removed}, k); err != nil {
-		return err
-	}
-	store.noteFile(c.ErrOrStderr(), name)
+	noteFile(c.ErrOrStderr(), store, name)
 	return nil
 }

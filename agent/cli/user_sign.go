@@ -2,12 +2,10 @@ package cli
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/human"
 )
@@ -40,64 +38,18 @@ func newUserSign() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return store.sign(c, names)
+			signed, ignored, err := store.Sign(c.Context(), names, func(unsigned []users.Entry) error { return confirmUsers(c, store.Site, unsigned) })
+			if err != nil {
+				return flags.remote.explainUsers(err)
+			}
+			if len(ignored) > 0 {
+				fmt.Fprintf(c.OutOrStdout(), "not signed, since they can't log in now: %s\n", human.Printable(strings.Join(ignored, ", ")))
+			}
+			return printf(c, "%s signed\n", human.Plural(signed, "user"))
 		},
 	}
 	flags.addClientFlags(c)
 	return withYes(c)
-}
-
-// sign signs the users with these names, or all that need it.
-func (s *userStore) sign(c *cobra.Command, names []string) error {
-	k, err := s.operatorKey()
-	if err != nil {
-		return err
-	}
-	for _, name := range names {
-		if s.Find(name).Name == "" {
-			return withHint(fmt.Errorf("there is no user %q", name), "`cistern user` lists them")
-		}
-	}
-	unsigned, ignored := unsignedUsers(s.List, k, names)
-	if len(unsigned) > 0 && len(names) == 0 {
-		if err := confirmUsers(c, s.Site, unsigned); err != nil {
-			return err
-		}
-	}
-	if err := s.put(c.Context(), hashesOf(unsigned), k); err != nil {
-		return err
-	}
-	if len(ignored) > 0 {
-		fmt.Fprintf(c.OutOrStdout(), "not signed, since they can't log in now: %s\n", human.Printable(strings.Join(ignored, ", ")))
-	}
-	return printf(c, "%s signed\n", human.Plural(len(unsigned), "user"))
-}
-
-func hashesOf(entries []users.Entry) map[string]string {
-	hashes := map[string]string{}
-	for _, e := range entries {
-		hashes[e.Name] = e.Hash
-	}
-	return hashes
-}
-
-// unsignedUsers returns the users that lack the operator's signature: those with these names, or else all that need it. Without
-// names, users that can't log in are in ignored.
-func unsignedUsers(l *users.List, k *operator.Key, names []string) (unsigned []users.Entry, ignored []string) {
-	for _, e := range l.Users {
-		switch {
-		case l.IsSignedBy(e, k):
-		case len(names) > 0:
-			if slices.Contains(names, e.Name) {
-				unsigned = append(unsigned, e)
-			}
-		case e.IsIgnored:
-			ignored = append(ignored, e.Name)
-		case !e.FollowsFile:
-			unsigned = append(unsigned, e)
-		}
-	}
-	return unsigned, ignored
 }
 
 // confirmUsers shows users and asks whether to sign them. A stolen gateway may have added its own.

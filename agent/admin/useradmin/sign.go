@@ -1,0 +1,65 @@
+package useradmin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/users"
+)
+
+// Sign signs the named users with the operator's key, and returns how many lacked that signature. The store must have been
+// opened with hashes. Sign returns [ErrNoKey] without a key, and an [*UnknownUserError] for an unknown name.
+//
+// Without names it signs all users that need it, but first passes them to confirm, since a stolen gateway may have added
+// its own. An error from confirm aborts the change. Users that cannot authenticate now are skipped, and returned in ignored.
+func (s *Store) Sign(ctx context.Context, names []string, confirm func(unsigned []users.Entry) error) (signed int, ignored []string, err error) {
+	k, err := s.OperatorKey()
+	if err != nil {
+		return 0, nil, err
+	}
+	for _, name := range names {
+		if s.Find(name).Name == "" {
+			return 0, nil, &UnknownUserError{fmt.Errorf("there is no user %q", name)}
+		}
+	}
+	unsigned, ignored := unsignedUsers(s.List, k, names)
+	if len(unsigned) > 0 && len(names) == 0 {
+		if err := confirm(unsigned); err != nil {
+			return 0, nil, err
+		}
+	}
+	if err := s.Put(ctx, Hashes(unsigned), k); err != nil {
+		return 0, nil, err
+	}
+	return len(unsigned), ignored, nil
+}
+
+// Hashes returns the password hashes of entries by user name, for [Store.Put].
+func Hashes(entries []users.Entry) map[string]string {
+	hashes := map[string]string{}
+	for _, e := range entries {
+		hashes[e.Name] = e.Hash
+	}
+	return hashes
+}
+
+// unsignedUsers returns the users that lack the operator's signature: those with these names, or else all that need it. Without
+// names, users that can't log in are in ignored.
+func unsignedUsers(l *users.List, k *operator.Key, names []string) (unsigned []users.Entry, ignored []string) {
+	for _, e := range l.Users {
+		switch {
+		case l.IsSignedBy(e, k):
+		case len(names) > 0:
+			if slices.Contains(names, e.Name) {
+				unsigned = append(unsigned, e)
+			}
+		case e.IsIgnored:
+			ignored = append(ignored, e.Name)
+		case !e.FollowsFile:
+			unsigned = append(unsigned, e)
+		}
+	}
+	return unsigned, ignored
+}

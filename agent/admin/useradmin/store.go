@@ -1,0 +1,146 @@
+// Package useradmin changes the users of a running gateway from the operator's side: it adds, removes, imports and signs
+// them through the admin API. Package users is the store on the gateway.
+package useradmin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/users"
+)
+
+// ErrNoKey means that a change needs an operator's signature, and the operator has no key.
+var ErrNoKey = errors.New("the users of this site need the signature of an operator")
+
+// UnknownUserError means that a user does not exist.
+type UnknownUserError struct{ Err error }
+
+func (e *UnknownUserError) Error() string { return e.Err.Error() }
+func (e *UnknownUserError) Unwrap() error { return e.Err }
+
+// PartialError means that only the first Done of Total users were changed. It is safe to repeat the change.
+type PartialError struct {
+	Done, Total int
+	Err         error
+}
+
+func (e *PartialError) Error() string { return e.Err.Error() }
+func (e *PartialError) Unwrap() error { return e.Err }
+
+// KeyFunc returns the operator's key, or nil if the operator has none. It is called only when a signature is needed.
+type KeyFunc func() (*operator.Key, error)
+
+// Store is the user store of a running gateway. Its list of users is a snapshot, which changes do not update.
+type Store struct {
+	*users.List
+	client  *api.Client
+	loadKey KeyFunc
+	readAt  time.Time
+}
+
+// Open reads the users of a gateway. Reading their hashes is an export, which needs an operator's key on a remote gateway.
+func Open(ctx context.Context, client *api.Client, loadKey KeyFunc, withHashes bool) (s *Store, err error) {
+	s = &Store{client: client, loadKey: loadKey, readAt: time.Now()}
+	if withHashes {
+		s.List, err = api.ExportUsers.Send(ctx, client, struct{}{})
+	} else {
+		s.List, err = api.GetUsers.Send(ctx, client)
+	}
+	if err == nil && s.List == nil {
+		err = errors.New("the gateway has returned no users")
+	}
+	return s, err
+}
+
+// Logins returns how clients can authenticate at the gateway, and the ACL of the named user unless name is "".
+func (s *Store) Logins(ctx context.Context, name string) (*api.Logins, error) {
+	return api.GetLogins.Send(ctx, s.client, api.UserQuery{User: name})
+}
+
+// SigningKey is OperatorKey if the site needs signatures. Otherwise it returns nil.
+func (s *Store) SigningKey() (*operator.Key, error) {
+	if !s.NeedsSignature {
+		return nil, nil
+	}
+	return s.OperatorKey()
+}
+
+// OperatorKey returns the operator's key, or [ErrNoKey].
+func (s *Store) OperatorKey() (*operator.Key, error) {
+	k, err := s.loadKey()
+	if err == nil && k == nil {
+		err = ErrNoKey
+	}
+	return k, err
+}
+
+// Import is Put with the key from SigningKey.
+func (s *Store) Import(ctx context.Context, hashes map[string]string) error {
+	k, err := s.SigningKey()
+	if err != nil {
+		return err
+	}
+	return s.Put(ctx, hashes, k)
+}
+
+// Remove deletes a user. It returns an [*UnknownUserError] if there is none with that name.
+func (s *Store) Remove(ctx context.Context, name string) error {
+	if e := s.Find(name); e.Name == "" || e.IsRemoved && !e.IsIgnored {
+		return &UnknownUserError{fmt.Errorf("%w: %q", users.ErrNoUser, name)}
+	}
+	return s.Import(ctx, map[string]string{name: users.Removed})
+}
+
+// Put gives users new hashes, or users.Removed. It signs them with k unless that is nil. If it fails after some users
+// were changed, it returns a [*PartialError].
+func (s *Store) Put(ctx context.Context, hashes map[string]string, k *operator.Key) error {
+	changes, err := s.changes(hashes, k)
+	if err != nil { // a revision is in the future, which is fine if this operator has signed it
+		if s, err = Open(ctx, s.client, s.loadKey, true); err != nil {
+			return err
+		}
+		if changes, err = s.changes(hashes, k); err != nil {
+			return err
+		}
+	}
+	done := 0
+	for part := range slices.Chunk(changes, api.MaxUserChanges) {
+		if err := api.PutUsers.Send(ctx, s.client, part); err != nil {
+			if done > 0 {
+				return &PartialError{Done: done, Total: len(changes), Err: err}
+			}
+			return err
+		}
+		done += len(part)
+	}
+	return nil
+}
+
+func (s *Store) changes(hashes map[string]string, k *operator.Key) (all []users.Change, err error) {
+	for _, name := range slices.Sorted(maps.Keys(hashes)) {
+		c, err := s.Change(name, hashes[name], k, s.readAt)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, c)
+	}
+	return all, nil
+}
+
+// Diff returns the hashes that make the users of want out of those of current.
+func Diff(current, want *users.File) map[string]string {
+	hashes := want.Hashes()
+	for name, has := range current.Hashes() {
+		if hashes[name] = cmp.Or(hashes[name], users.Removed); hashes[name] == has {
+			delete(hashes, name)
+		}
+	}
+	return hashes
+}
