@@ -9,17 +9,14 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent/admin/tail"
+	"cistern/agent/admin/dump"
 	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/human"
-	"cistern/gossip/metadata"
 	"cistern/segstore"
-	"cistern/segstore/batch"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 )
@@ -222,40 +219,11 @@ func (d *dumper) printSegment(file string) error {
 	return fmt.Errorf("%s does not belong to the store in its folder", file)
 }
 
-// commitJSON is one line of `cistern dump --json`.
-type commitJSON struct {
-	Commit   uint64      `json:"commit"`
-	Position int64       `json:"position"`
-	Bytes    uint32      `json:"bytes"`
-	Time     time.Time   `json:"time"`
-	Frames   []frameJSON `json:"frames"`
-}
-
-type frameJSON struct {
-	Type        string           `json:"type"`
-	Position    int64            `json:"position"`
-	Bytes       int              `json:"bytes"`
-	Partition   string           `json:"partition,omitempty"`
-	FirstOffset *int64           `json:"first_offset,omitempty"`
-	LastOffset  *int64           `json:"last_offset,omitempty"`
-	LeaderEpoch *int32           `json:"leader_epoch,omitempty"`
-	Codec       string           `json:"codec,omitempty"`
-	Records     []api.TailRecord `json:"records,omitempty"`
-	Problem     string           `json:"problem,omitempty"`
-}
-
 // printCommits prints the commits of a segment. Damage is printed at its place, and returned as an
 // error at the end.
 func (d *dumper) printCommits(n *segstore.Inspector, s segstore.SegmentSummary) error {
-	names := n.Names()
 	var damage *segment.Damage
-	err := n.Walk(s.Slot, func(c segment.Commit) error {
-		out := commitJSON{c.Seq, c.Pos, c.Length, time.UnixMilli(c.WallMillis).UTC(), nil}
-		for _, f := range c.Frames {
-			out.Frames = append(out.Frames, d.convertFrame(names, f))
-		}
-		return d.printCommit(&out)
-	}, func(found *segment.Damage) {
+	err := dump.Decoder{Records: d.records}.Segment(n, s, d.printCommit, func(found *segment.Damage) {
 		damage = found
 		if !d.json {
 			writeLine(d.out, "%s %v", d.colors.red("damaged:"), found)
@@ -267,7 +235,7 @@ func (d *dumper) printCommits(n *segstore.Inspector, s segstore.SegmentSummary) 
 	return errors.Join(err, d.out.Flush())
 }
 
-func (d *dumper) printCommit(c *commitJSON) error {
+func (d *dumper) printCommit(c *dump.Commit) error {
 	if d.json {
 		return json.NewEncoder(d.out).Encode(c)
 	}
@@ -291,7 +259,7 @@ func (d *dumper) printRecords(records []api.TailRecord) error {
 	return nil
 }
 
-func frameLine(f *frameJSON) string {
+func frameLine(f *dump.Frame) string {
 	switch {
 	case f.Problem != "":
 		return partitionTitle(f.Partition) + " " + f.Problem
@@ -299,78 +267,6 @@ func frameLine(f *frameJSON) string {
 		return fmt.Sprintf("%s offsets %d to %d, epoch %d, %s", partitionTitle(f.Partition), *f.FirstOffset, *f.LastOffset, *f.LeaderEpoch, f.Codec)
 	}
 	return partitionTitle(f.Partition)
-}
-
-// convertFrame converts one frame for the output.
-func (d *dumper) convertFrame(names map[uint32]metadata.PartitionID, f segment.Frame) frameJSON {
-	out := frameJSON{Type: f.Type.String(), Position: f.Pos, Bytes: len(f.Payload)}
-	switch f.Type {
-	case segment.FrameBatch, segment.FrameTruncate, segment.FrameRestart:
-		name, known := names[f.Partition]
-		out.Partition = name.String()
-		if !known {
-			out.Partition = fmt.Sprintf("partition number %d", f.Partition)
-		}
-		if f.Type == segment.FrameBatch {
-			d.describeBatch(&out, name, f.Payload)
-		}
-	}
-	return out
-}
-
-// describeBatch sets the fields of out that describe a batch, with its records if they are to be
-// printed.
-func (d *dumper) describeBatch(out *frameJSON, p metadata.PartitionID, b []byte) {
-	h, err := batch.Verify(b)
-	if err != nil {
-		out.Problem = err.Error()
-		return
-	}
-	out.FirstOffset, out.LastOffset, out.LeaderEpoch, out.Codec = &h.BaseOffset, new(h.LastOffset()), &h.LeaderEpoch, h.Codec().String()
-	if !d.records {
-		return
-	}
-	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
-		if err != nil {
-			out.Problem = err.Error()
-			return
-		}
-		out.Records = append(out.Records, *tail.Record(p, &r))
-	}
-}
-
-// batchFileMax is the largest file of batches in bytes. It is read into memory.
-const batchFileMax = 300 << 20
-
-// printBatchFile prints a file of exported batches.
-func (d *dumper) printBatchFile(file string) error {
-	info, err := os.Stat(file)
-	if err != nil {
-		return err
-	}
-	if info.Size() > batchFileMax {
-		return fmt.Errorf("%s has %d bytes; at most %d are allowed", file, info.Size(), batchFileMax)
-	}
-	b, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-	// The folder of an exported file names the partition.
-	folder := filepath.Base(filepath.Dir(file))
-	number := strings.LastIndex(folder, "-") + 1
-	p, _ := parsePartition(folder[:max(0, number-1)] + "/" + folder[number:])
-	d.records = true
-	for len(b) > 0 {
-		one, rest, err := batch.Next(b)
-		if err != nil {
-			one, rest = b, nil // describeBatch sets the error
-		}
-		if err := d.printBatch(p, one); err != nil {
-			return err
-		}
-		b = rest
-	}
-	return nil
 }
 
 // listPacks lists the packed files of a store.
@@ -402,30 +298,27 @@ func (d *dumper) printPack(file string) error {
 	if _, err := os.Stat(file); err != nil {
 		return withHint(err, "`cistern dump` lists the packed files of a store")
 	}
-	_, damage, err := segstore.WalkPack(file, func(block packed.Block, rest []byte) (err error) {
+	damage, err := dump.Decoder{Records: d.records}.PackedFile(file, func(block packed.Block) {
 		if !d.json {
 			fmt.Fprintf(d.out, "block at %d, offsets %d to %d, %d bytes, %d unpacked\n", block.Pos, block.First, block.Next-1, block.Len, block.RawLen)
 		}
-		for len(rest) > 0 && err == nil {
-			var one []byte
-			if one, rest, err = batch.Next(rest); err == nil {
-				err = d.printBatch(metadata.PartitionID{}, one)
-			}
-		}
-		return err
-	})
-	if errors.Is(err, packed.ErrDamaged) {
-		damage, err = append(damage, err), nil
-	}
+	}, d.printBatch)
 	if err = errors.Join(err, d.out.Flush()); err == nil && len(damage) > 0 {
 		return &exitError{fmt.Errorf("%s: %w", file, errors.Join(damage...)), "`cistern check` shows whether other files have these records", exitDamaged}
 	}
 	return err
 }
 
-func (d *dumper) printBatch(p metadata.PartitionID, b []byte) error {
-	f := &frameJSON{Type: "batch", Bytes: len(b)}
-	d.describeBatch(f, p, b)
+// printBatchFile prints a file of exported batches.
+func (d *dumper) printBatchFile(file string) error {
+	// The folder of an exported file names the partition.
+	folder := filepath.Base(filepath.Dir(file))
+	number := strings.LastIndex(folder, "-") + 1
+	p, _ := parsePartition(folder[:max(0, number-1)] + "/" + folder[number:])
+	return dump.Decoder{Records: true}.ExportedFile(file, p, d.printBatch)
+}
+
+func (d *dumper) printBatch(f *dump.Frame) error {
 	if d.json {
 		return json.NewEncoder(d.out).Encode(f)
 	}
