@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/rollout/upgrade"
+	"cistern/agent/site/setup"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/transport/sitekey"
@@ -107,9 +108,9 @@ func makeSiteFolder(dir string, by operator.PublicKey) error {
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	site := siteSpec{siteName(dir), siteKeyFile, by.String(), config.Default().Site.BootstrapExpect}
+	site := setup.Spec{Name: siteName(dir), KeyFile: setup.KeyFile, Operator: by.String(), Gateways: config.Default().Site.BootstrapExpect}
 	for name, text := range map[string]string{
-		config.MainFile:  site.text(true) + cardUsers,
+		config.MainFile:  site.Text(true) + cardUsers,
 		"gateway-1.toml": gatewayConfig,
 		"users":          "",
 		".gitignore":     gitignore,
@@ -122,7 +123,7 @@ func makeSiteFolder(dir string, by operator.PublicKey) error {
 	if err != nil {
 		return err
 	}
-	if err := key.Save(filepath.Join(dir, siteKeyFile)); err != nil {
+	if err := key.Save(filepath.Join(dir, setup.KeyFile)); err != nil {
 		return err
 	}
 	return upgrade.WriteKeys(dir)

@@ -11,6 +11,7 @@ import (
 	"cistern/agent"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/install/service"
 )
 
 // checkConfig prints the result of checking a configuration. Unless it is for a machine elsewhere, it also checks whether a
@@ -54,7 +55,7 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewh
 
 // checkStart is agent.CheckStart for the user that will run the gateway with this file.
 func checkStart(file string, c config.Config) (running bool, errs []error) {
-	if s := serviceOf(file); s != nil {
+	if s := service.ForConfig(file); s != nil {
 		return s.Check(c)
 	}
 	running, errs = agent.CheckStart(c)

@@ -37,7 +37,7 @@ func (f *gatewayFlags) addFlags(c *cobra.Command) {
 // owner.AsRoot.
 func (f *gatewayFlags) load() (config.Config, error) {
 	c, err := f.read()
-	user := gatewayUser(f.config, f.data, &c)
+	user := service.GatewayUser(f.config, f.data, &c)
 	var envErr error
 	if s := serviceAs(user); s != nil && os.Geteuid() == 0 { // its site config counts, whichever file names the directory
 		envErr = s.UseEnvironment()
@@ -62,23 +62,6 @@ func serviceAs(u *privdrop.User) *service.Service {
 // dataError is an error of load after which the data directory must not be used at all.
 type dataError struct{ error }
 
-// gatewayUser returns the user as whom root uses a gateway's files, or nil. file has the configuration c; data is the flag --data.
-// A user who can change the configuration goes first, since that user chooses the data directory.
-func gatewayUser(file, data string, c *config.Config) *privdrop.User {
-	if s := serviceOf(file); s != nil && data == "" {
-		return s.Owner()
-	}
-	if file != "" {
-		if u := privdrop.FindService(file); u != nil {
-			return u
-		}
-	}
-	if dir := cmp.Or(data, c.Gateway.Data); dir != "" {
-		return privdrop.Find(dir)
-	}
-	return nil
-}
-
 // read reads the local config that the flags name. The flag --data overrides the file's data directory. The caller must not use
 // that directory, except through a status.Client: see load.
 func (f *gatewayFlags) read() (config.Config, error) {
@@ -88,7 +71,7 @@ func (f *gatewayFlags) read() (config.Config, error) {
 			return config.Config{}, err
 		}
 	}
-	if s := serviceOf(f.config); s != nil && os.Geteuid() == 0 {
+	if s := service.ForConfig(f.config); s != nil && os.Geteuid() == 0 {
 		if err := s.UseEnvironment(); err != nil {
 			return config.Config{}, err
 		}
@@ -99,7 +82,7 @@ func (f *gatewayFlags) read() (config.Config, error) {
 // checkNotPlanted returns an error if root is about to read a configuration that nobody has named, and that the package's service
 // may have written: after `cd /var/lib/cistern`, for example.
 func checkNotPlanted(file string) error {
-	if serviceAs(privdrop.FindService(file)) == nil || serviceOf(file) != nil {
+	if serviceAs(privdrop.FindService(file)) == nil || service.ForConfig(file) != nil {
 		return nil
 	}
 	return usageError("run the command in another directory", "the service's user can write ./%s, so root does not trust it", file)

@@ -19,6 +19,7 @@ import (
 	"cistern/agent/host/hangup"
 	"cistern/agent/host/privdrop"
 	"cistern/agent/host/process"
+	"cistern/agent/install/service"
 	"cistern/segstore"
 )
 
@@ -104,9 +105,9 @@ func newRun() *cobra.Command {
 
 // becomeGatewayUser gives up root for good, if gatewayFlags.load has found another user for the gateway.
 func becomeGatewayUser(gateway *gatewayFlags, c *config.Config) error {
-	if s := serviceOf(gateway.config); s != nil && privdrop.IsRoot() { // otherwise systemd creates the directory
+	if s := service.ForConfig(gateway.config); s != nil && privdrop.IsRoot() { // otherwise systemd creates the directory
 		privdrop.Leave()
-		user := gatewayUser(gateway.config, gateway.data, c)
+		user := service.GatewayUser(gateway.config, gateway.data, c)
 		if err := errors.Join(user.MakeDir(c.Gateway.Data), user.Enter()); err != nil {
 			return err
 		}

@@ -14,17 +14,7 @@ import (
 	"cistern/agent/host/listen"
 	"cistern/agent/host/process"
 	"cistern/agent/install/service"
-	"cistern/gossip/base/sys"
 )
-
-// serviceOf returns the package's service if a configuration is in its folder, or nil.
-func serviceOf(file string) *service.Service {
-	s, err := service.Find()
-	if err != nil || file == "" || !sys.SameFile(s.Folder, filepath.Dir(file)) {
-		return nil
-	}
-	return s
-}
 
 // explainService replaces the error of a command that can't reach the package's gateway by one with the reason and the next step.
 // It returns other errors unchanged.
@@ -33,7 +23,7 @@ func (f *gatewayFlags) explainService(err error) error {
 	if !isDenied && !errors.Is(err, api.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
 		return err
 	}
-	s := serviceOf(f.config)
+	s := service.ForConfig(f.config)
 	if s == nil || filepath.Base(f.config) != config.MainFile {
 		return err
 	}

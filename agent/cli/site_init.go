@@ -5,24 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent/admin/useradmin"
-	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/agent/config/siteconfig"
-	"cistern/agent/install/service"
-	"cistern/agent/rollout/configpush"
-	"cistern/agent/rollout/upgrade"
-	"cistern/agent/site"
+	"cistern/agent/site/setup"
 	"cistern/bridge/auth/operator"
-	"cistern/bridge/auth/users"
-	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/human"
 	"cistern/gossip/transport/sitekey"
 )
@@ -47,51 +38,6 @@ instead, give --install their public keys: --operator with the line of "cistern
 operator", --update-pub with the file of "cistern update keygen".
 `
 
-// siteConfig is the configuration of all gateways of a new site.
-const siteConfig = `# The same file on all gateways of this site. Other keys: cistern config --all
-# Keys of a single gateway go into gateway.toml beside it.
-
-[gateway]
-site = %q
-
-[site]
-key_file = %q
-# Who may update gateways and add users: cistern operator
-operators = [%q]
-# The site starts when this many gateways have found each other.
-bootstrap_expect = %d
-# Gateways in one network find each other by mDNS. Across routers, name some:
-# join = ["10.0.0.11:7610", "10.0.0.12:7610"]
-
-# Devices on other machines need a listener, and a user: cistern user add NAME
-%[5]s[[mqtt.listener]]
-%[5]saddress = "0.0.0.0:1883"
-
-# The centre. Without one, gateways only store records.
-# [uplink.kafka]
-# brokers = ["kafka.example.com:9092"]
-`
-
-// siteKeyFile is the usual name of the file with the site's key.
-const siteKeyFile = "site.key"
-
-// siteSpec describes a new site.
-type siteSpec struct {
-	name     string // "" for the default
-	keyFile  string
-	operator string // the public key
-	gateways int
-}
-
-// text returns siteConfig. Without isListening the listener for the network is a comment.
-func (s *siteSpec) text(isListening bool) string {
-	comment := "# "
-	if isListening {
-		comment = ""
-	}
-	return fmt.Sprintf(siteConfig, cmp.Or(s.name, config.Default().Gateway.Site), filepath.Base(s.keyFile), s.operator, s.gateways, comment)
-}
-
 const siteInitNext = `
 %[1]s is the key of a new site (fingerprint %[2]s).
 It lets a gateway read the site's records, so keep it secret. Save the
@@ -112,7 +58,7 @@ It updates gateways and adds users. Keep it on your own machine, not on a card.
 
 // siteInit holds the flags of site init.
 type siteInit struct {
-	siteSpec
+	setup.Spec
 	key       operatorFlag
 	install   bool
 	config    string
@@ -131,17 +77,17 @@ func newSiteInit() *cobra.Command {
 				return err
 			}
 			if f.install {
-				return f.installHere(c)
+				return withLocalGateway(c, f.config, func(g *setup.Gateway) error { return f.installHere(c, g) })
 			}
 			return f.print(c)
 		},
 	}
-	c.Flags().StringVar(&f.name, "site", "", "the site's `NAME`, which the centre sees")
-	c.Flags().IntVar(&f.gateways, "gateways", config.Default().Site.BootstrapExpect, "the `NUMBER` of gateways")
-	f.keyFile = siteKeyFile
-	takeString(c, "key-file", &f.keyFile)
+	c.Flags().StringVar(&f.Name, "site", "", "the site's `NAME`, which the centre sees")
+	c.Flags().IntVar(&f.Gateways, "gateways", config.Default().Site.BootstrapExpect, "the `NUMBER` of gateways")
+	f.KeyFile = setup.KeyFile
+	takeString(c, "key-file", &f.KeyFile)
 	f.key.add(c)
-	c.Flags().StringVar(&f.operator, "operator", "", "the operator's public `KEY`")
+	c.Flags().StringVar(&f.Operator, "operator", "", "the operator's public `KEY`")
 	c.Flags().BoolVar(&f.install, "install", false, "make this gateway the first of the site")
 	takeString(c, "config", &f.config)
 	c.Flags().StringVar(&f.updatePub, "update-pub", "", "for --install: the `FILE` update.pub")
@@ -156,10 +102,10 @@ func (i *siteInit) check(c *cobra.Command) error {
 	case !i.install && i.config+i.updatePub != "":
 		return usageError("add --install", "--config and --update-pub change a gateway")
 	}
-	if _, err := operator.ParsePublic(i.operator); err != nil && i.operator != "" {
+	if _, err := operator.ParsePublic(i.Operator); err != nil && i.Operator != "" {
 		return usageError("`cistern operator` prints it; put it in quotes", "--operator: %w", err)
 	}
-	_, err := config.Parse("", fmt.Appendf(nil, "gateway.site = %q\nsite.key_file = 'k'\nsite.bootstrap_expect = %d", cmp.Or(i.name, "default"), i.gateways))
+	_, err := config.Parse("", fmt.Appendf(nil, "gateway.site = %q\nsite.key_file = 'k'\nsite.bootstrap_expect = %d", cmp.Or(i.Name, "default"), i.Gateways))
 	if wrong, ok := errors.AsType[config.Errors](err); ok {
 		flag := map[string]string{"gateway.site": "--site", "site.bootstrap_expect": "--gateways"}[wrong[0].Key]
 		return usageError(wrong[0].Hint, "%s: %s", cmp.Or(flag, "--site"), wrong[0].Problem)
@@ -169,12 +115,12 @@ func (i *siteInit) check(c *cobra.Command) error {
 
 // findOperator sets the operator's public key. It returns the path of the private key, or "" with --operator.
 func (i *siteInit) findOperator() (path string, err error) {
-	if i.operator != "" {
+	if i.Operator != "" {
 		return "", nil
 	}
 	own, path, err := i.key.loadOrMake()
 	if err == nil {
-		i.operator = own.Public().String()
+		i.Operator = own.Public().String()
 	}
 	return path, err
 }
@@ -189,15 +135,15 @@ func (i *siteInit) print(c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	if err := k.Save(i.keyFile); errors.Is(err, fs.ErrExist) {
+	if err := k.Save(i.KeyFile); errors.Is(err, fs.ErrExist) {
 		return withHint(err, "to join a site, copy that site's key; to make the key of another site, name another file with --key-file")
 	} else if err != nil {
 		return err
 	}
-	if err := printf(c, "%s", i.text(false)); err != nil {
+	if err := printf(c, "%s", i.Text(false)); err != nil {
 		return err
 	}
-	fmt.Fprintf(c.ErrOrStderr(), siteInitNext, i.keyFile, k.Fingerprint(), filepath.Base(i.keyFile), i.gateways)
+	fmt.Fprintf(c.ErrOrStderr(), siteInitNext, i.KeyFile, k.Fingerprint(), filepath.Base(i.KeyFile), i.Gateways)
 	if operatorPath != "" {
 		fmt.Fprintf(c.ErrOrStderr(), operatorKeyNote, operatorPath)
 	}
@@ -205,128 +151,32 @@ func (i *siteInit) print(c *cobra.Command) error {
 }
 
 // installHere makes the gateway on this machine the first one of a new site.
-func (i *siteInit) installHere(c *cobra.Command) error {
-	g, err := findLocalGateway(c.Context(), i.config)
+func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
+	if err := g.CheckNoSite(); err != nil {
+		return err
+	}
+	operatorPath, err := i.findOperator()
 	if err != nil {
 		return err
 	}
-	switch {
-	case g.before.IsSite():
-		return withHint(fmt.Errorf("%s has a [site] already", g.file), "`cistern site invite` adds gateways to that site")
-	case g.read(siteKeyFile) != nil:
-		return withHint(fmt.Errorf("%s exists and was not changed", g.path(siteKeyFile)), "move it away if no site needs it")
-	case g.siteID() != "":
-		return g.errOtherSite("this gateway was a member of a site")
-	}
-	files, secrets, err := i.makeFiles(g)
-	if err != nil {
-		return err
-	}
-	// The first gateway forms the site alone, so that its devices don't wait for the others.
-	conf, err := g.install(c, "site-init", files, site.Memory{Expect: new(1)})
+	keyPath, _ := i.key.find()
+	r, err := g.Init(i.Spec, setup.UpdateKeys{PublicFile: i.updatePub, Dir: filepath.Dir(keyPath)})
 	if err != nil {
 		return err
 	}
 	out := c.OutOrStdout()
-	writeLine(out, "Added [site] to %s; the site's key is %s.", g.file, g.path(siteKeyFile))
-	g.printConsequences(out, &conf)
-	if len(secrets) > 0 {
+	writeLine(out, "Added [site] to %s; the site's key is %s.", g.File, g.Path(setup.KeyFile))
+	printMigration(out, g.Migration(&r.Config))
+	if secrets := slices.DeleteFunc([]string{operatorPath, r.PrivateUpdateKey}, func(path string) bool { return path == "" }); len(secrets) > 0 {
 		fmt.Fprintf(out, "\nThe thief of this card could operate the site with these keys. Move them to\nyour own machine, with a copy of %s:\n\n    %s\n\n",
-			siteKeyFile, strings.Join(secrets, "\n    "))
+			setup.KeyFile, strings.Join(secrets, "\n    "))
 	}
-	client, err := g.restart(c, &conf, "site-init", "`cistern site invite` prints the command for the other gateways")
+	client, err := restartGateway(c, g, &r.Installed, "`cistern site invite` prints the command for the other gateways")
 	if client == nil {
 		return err
 	}
-	if err := i.adopt(c, client); err != nil {
+	if err := g.Adopt(c.Context(), client, i.key.load, newProgress(c).Logf); err != nil {
 		writeLine(out, "Warning: other gateways won't get this one's users or site config yet: %s. `cistern status` says what to run.", human.Printable(err.Error()))
 	}
-	return printInvitation(c, client, inviteValid, files[upgrade.PublicFile])
-}
-
-// adopt signs the users and the site config that the gateway had as a standalone one. Otherwise the gateways that join would
-// ignore them.
-func (i *siteInit) adopt(c *cobra.Command, client *api.Client) error {
-	ctx, out := c.Context(), c.OutOrStdout()
-	store, err := useradmin.Open(ctx, client, i.key.load, true)
-	if err != nil {
-		return err
-	}
-	change, err := configpush.Begin(ctx, client, configpush.Options{Timeout: siteconfig.TrialDefault, Force: true}) // no value changes
-	if err != nil {
-		return err
-	}
-	own := slices.DeleteFunc(slices.Clone(store.Users), func(e users.Entry) bool { return e.FollowsFile || e.IsIgnored })
-	if len(own) == 0 && change.Site.Inherited == nil {
-		return nil
-	}
-	if change.Key, err = store.OperatorKey(); err != nil {
-		return err
-	}
-	if len(own) > 0 {
-		if err := store.Put(ctx, useradmin.Hashes(own), change.Key); err != nil {
-			return err
-		}
-		writeLine(out, "The site has the gateway's users: see `cistern user`.")
-	}
-	if change.Site.Inherited == nil {
-		return nil
-	}
-	if change.Next, err = change.Draft.Document(change.Site.ID, change.Site.NextRevision(), change.Timeout); err != nil {
-		return err
-	}
-	writeLine(out, "The site gets the gateway's site config: see `cistern config show --site-only`.")
-	return rollOutChange(c, change)
-}
-
-// makeFiles returns the files for the gateway's folder, and the paths of the operator's keys that are on this machine.
-func (i *siteInit) makeFiles(g *localGateway) (files map[string][]byte, secrets []string, err error) {
-	k, err := sitekey.Generate()
-	if err != nil {
-		return nil, nil, err
-	}
-	operatorPath, err := i.findOperator()
-	if err != nil {
-		return nil, nil, err
-	}
-	public, updatePath, err := i.findUpdateKeys(g)
-	if err != nil {
-		return nil, nil, err
-	}
-	text := g.read(config.MainFile)
-	for _, s := range []setting{{"gateway.site", i.name}, {"site.key_file", siteKeyFile}, {"site.operators", []string{i.operator}}, {"site.bootstrap_expect", i.gateways}} {
-		if s.value != "" && err == nil {
-			text, err = service.Set(text, s.key, s.value)
-		}
-	}
-	secrets = slices.DeleteFunc([]string{operatorPath, updatePath}, func(path string) bool { return path == "" })
-	return map[string][]byte{config.MainFile: text, siteKeyFile: k.Line(), upgrade.PublicFile: public}, secrets, err
-}
-
-// setting is a key of the configuration with its value.
-type setting struct {
-	key   string
-	value any
-}
-
-// findUpdateKeys returns the content of update.pub: that of --update-pub, or the gateway's, or that beside the operator's key.
-// It makes the last one if it is missing; private is the path of its update.key.
-func (i *siteInit) findUpdateKeys(g *localGateway) (public []byte, private string, err error) {
-	path := i.updatePub
-	if path == "" {
-		if public, err = readUpdateKeys(g.path(upgrade.PublicFile)); public != nil || err != nil {
-			return public, "", err
-		}
-		operatorPath, _ := i.key.find()
-		dir := filepath.Dir(operatorPath)
-		path, private = filepath.Join(dir, upgrade.PublicFile), filepath.Join(dir, upgrade.PrivateFile)
-		if err := errors.Join(atomicfile.MkdirAll(dir, 0o700), upgrade.WriteKeys(dir)); err != nil && !errors.Is(err, fs.ErrExist) {
-			return nil, "", err
-		}
-	}
-	if _, err := upgrade.ReadPublicKeys(path); err != nil {
-		return nil, "", usageError("`cistern update keygen` makes update.pub", "%w", err)
-	}
-	public, err = os.ReadFile(path)
-	return public, private, err
+	return printInvitation(c, client, inviteValid, r.UpdateKeys)
 }

@@ -1,10 +1,7 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -12,9 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
-	"cistern/agent/host/privdrop"
 	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site/invite"
+	"cistern/agent/site/setup"
 )
 
 const siteInviteHelp = `Invite prints the command with which new gateways join the site. Run it at any
@@ -71,25 +68,7 @@ func (f *gatewayFlags) ownUpdateKeys() ([]byte, error) {
 	case f.config == "":
 		return nil, nil
 	}
-	return readUpdateKeys(path)
-}
-
-// readUpdateKeys returns the text of an update.pub, or nil if it is missing. It returns owner.ErrNotRootOnly if root runs this, and
-// a service could have written the file.
-func readUpdateKeys(path string) ([]byte, error) {
-	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if serviceOf(path) != nil || privdrop.FindService(path) != nil {
-		if err := privdrop.CheckRootOnly(path); err != nil {
-			return nil, err
-		}
-	}
-	text, err := os.ReadFile(path)
-	if err == nil {
-		_, err = upgrade.ParsePublicKeys(path, text)
-	}
-	return text, err
+	return setup.ReadUpdateKeys(path)
 }
 
 // printInvitation opens an invitation, and prints its code with a pin of updateKeys, which may be nil.

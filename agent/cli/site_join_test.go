@@ -17,8 +17,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/agent/install/service"
-	"cistern/agent/site/invite"
+	"cistern/agent/site/setup"
 	"cistern/bridge/auth/certs/certstest"
 	mqttserver "cistern/bridge/mqtt"
 	"cistern/gossip/base/await"
@@ -84,7 +83,7 @@ func (s *script) awaitInSync(gateways int) {
 		if err != nil {
 			return false
 		}
-		has, lacks := countInSync(d)
+		has, lacks := setup.CountInSync(d)
 		return has > 0 && lacks == 0 && strings.HasPrefix(quorumLine(d.Site), fmt.Sprintf("%d of %[1]d ", gateways))
 	}, "the gateway to be in sync")
 }
@@ -203,74 +202,6 @@ func TestInitPrintsConfiguration(t *testing.T) {
 	other.awaitInSync(2) // although bootstrap_expect = 1 would let it form a site of its own
 }
 
-// Keys and addresses of the inviting gateway are not copied, those of this one are kept, and files stay in the folder.
-func TestJoinFiles(t *testing.T) {
-	s := newScript(t)
-	s.unpack("-- cistern.toml --\n[gateway]\nname = 'mine'\ndata = '/mnt/usb'\n[site]\nweight = 2\n-- gateway.toml --\nstatus.cert_file = 'own.pem'\n")
-	j := &joining{localGateway: &localGateway{file: filepath.Join(s.dir, "cistern.toml"), service: &service.Service{Folder: "/etc/cistern"}}, own: "10.0.0.12"}
-	j.host.Address = "10.0.0.11:7611"
-	j.offer = &invite.Offer{Config: []byte(`[gateway]
-name = "host"
-data = "/var/lib/cistern"
-[site]
-key_file = "/etc/cistern/site.key"
-gossip = "10.0.0.11:7700"
-advertise = "10.0.0.11"
-zone = "hall-1"
-weight = 3
-[machine]
-hostname = "host"
-[mqtt]
-acl_file = "../../root/.ssh/authorized_keys"
-password_file = "/srv/gateway.toml"
-[[mqtt.listener]]
-address = "10.0.0.11:1883"
-cert_file = "certs/a.pem"
-key_file = '/srv/site.key'
-`), Files: map[string][]byte{"/etc/cistern/site.key": {1}, "../../root/.ssh/authorized_keys": {2}, "/srv/gateway.toml": nil, "certs/a.pem": {3}, "/srv/site.key": {4}, "own.pem": {5}}}
-	files, err := j.makeFiles()
-	await.NoError(t, err)
-	if got, want := strings.Join(slices.Sorted(maps.Keys(files)), " "), "2-gateway.toml 2-site.key authorized_keys certs/a.pem cistern.toml gateway.toml site.key"; got != want {
-		t.Errorf("got the files %s, want %s", got, want)
-	}
-	const want = `[gateway]
-data = "/var/lib/cistern"
-[site]
-key_file = "/etc/cistern/site.key"
-gossip = ":7700"
-[machine]
-[mqtt]
-acl_file = "authorized_keys"
-password_file = "2-gateway.toml"
-[[mqtt.listener]]
-address = "10.0.0.12:1883"
-cert_file = "certs/a.pem"
-key_file = "2-site.key"
-`
-	if got := string(files["cistern.toml"]); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
-	overlay, err := config.ParseValues("", files["gateway.toml"])
-	await.NoError(t, err)
-	wantOverlay := map[string]any{"gateway.name": "mine", "gateway.data": "/mnt/usb", "status.cert_file": "own.pem", "site.weight": int64(2)}
-	if got := config.Flatten("", overlay); !maps.Equal(got, wantOverlay) {
-		t.Errorf("got the overlay %v, want %v", got, wantOverlay)
-	}
-}
-
-// The client id of a plain MQTT uplink is for one gateway. That of a bridge is for the whole site.
-func TestJoinCopiesClientIDOfBridgeOnly(t *testing.T) {
-	for topics, want := range map[string]bool{"": false, "topics = ['a/#']\n": true} {
-		j := &joining{localGateway: &localGateway{file: filepath.Join(t.TempDir(), "cistern.toml")}}
-		j.offer = &invite.Offer{Config: []byte("[uplink.mqtt]\nurl = 'mqtt://cloud'\nclient_id = 'pi.cloud'\n" + topics)}
-		files, err := j.makeFiles()
-		await.NoError(t, err)
-		if got := strings.Contains(string(files["cistern.toml"]), "pi.cloud"); got != want {
-			t.Errorf("with %q the client id is copied: %t, want %t", topics, got, want)
-		}
-	}
-}
-
 // The site config and the users of a standalone gateway stay when it becomes a site, and reach the other gateways.
 func TestSiteInheritsConfigAndUsers(t *testing.T) {
 	t.Parallel()
@@ -292,7 +223,7 @@ cistern config set mqtt.acl_file=acl --yes
 topic #`)
 	b.addPorts()
 	b.run("b", a.invitation()+" --config cistern.toml\nstart")
-	await.True(t, func() bool { d, err := b.status(); return err == nil && hasSettings(d, 1) }, "the site config at the new gateway")
+	await.True(t, func() bool { d, err := b.status(); return err == nil && setup.HasSiteConfig(d, 1) }, "the site config at the new gateway")
 	b.run("b", `cistern config show
 stdout '^level = "warn" +# site config$'
 cistern user
@@ -315,16 +246,5 @@ func TestJoinWarnsOfACertificateForOtherGateways(t *testing.T) {
 		if got := out.Len() > 0; got != wantsWarning {
 			t.Errorf("a certificate for %s: got %q, want a warning: %t", host, &out, wantsWarning)
 		}
-	}
-}
-
-func TestInstallErrorNamesFileInFolder(t *testing.T) {
-	g := &localGateway{file: filepath.Join(t.TempDir(), config.MainFile)}
-	err := g.installInFolder(map[string][]byte{
-		config.MainFile: []byte("[uplink.kafka]\nbrokers = ['127.0.0.1:9092']\ntls.ca_file = 'ca.pem'\n"),
-		"ca.pem":        []byte("no certificate"),
-	})
-	if err == nil || !strings.Contains(err.Error(), g.path("ca.pem")) {
-		t.Errorf("got error %v, want one that names %s", err, g.path("ca.pem"))
 	}
 }

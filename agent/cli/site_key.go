@@ -8,6 +8,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
+	"cistern/agent/site/setup"
 	"cistern/gossip/base/human"
 	"cistern/gossip/transport/sitekey"
 )
@@ -67,7 +68,7 @@ func newSiteKey() *cobra.Command {
 
 // newKeyOrder returns a command that changes a key file and prints the next step.
 func newKeyOrder(use, short string, change func(path string) (next string, err error)) *cobra.Command {
-	path := siteKeyFile
+	path := setup.KeyFile
 	c := &cobra.Command{
 		Use:   use,
 		Short: short,

@@ -138,10 +138,10 @@ func (r *removal) runStopped(c *cobra.Command, notRunning error) error {
 		return notRunning
 	case err != nil:
 		return err
-	case !slices.Contains(r.names, s.config.Gateway.Name):
+	case !slices.Contains(r.names, s.Config.Gateway.Name):
 		return r.recoverSite(c, s)
 	case len(r.names) > 1:
-		return usageError("run the command on a gateway that remains", "%s is this gateway", s.config.Gateway.Name)
+		return usageError("run the command on a gateway that remains", "%s is this gateway", s.Config.Gateway.Name)
 	}
 	return r.leaveSite(c, s)
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 
+	"cistern/agent/site/setup"
 	"cistern/gossip"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -25,7 +26,7 @@ func TestRemoveAtStoppedGateway(t *testing.T) {
 	data := filepath.Join(s.dir, "cistern-data")
 	store, err := segstore.Open(segstore.Config{Dir: data, MaxBytes: 32 << 20, SegmentBytes: 4 << 20})
 	await.NoError(t, err)
-	makeSite(t, filepath.Join(data, quorumFolder))
+	makeSite(t, filepath.Join(data, setup.QuorumDir))
 	s.run("running", `! cistern site remove gateway-2 --yes
 		stderr 'a gateway is running on this store'
 		! cistern site remove --yes
@@ -39,7 +40,7 @@ site = "plant-7"
 	s.run("with a majority", `! cistern site remove gateway-2 gateway-3 --config c.toml --yes
 		exit 3
 		stderr 'its site keeps a majority: gateway-1$'`)
-	_, err = quorum.Recover(filepath.Join(data, quorumFolder), quorum.Server{Name: "gateway-2", Address: "10.0.0.1:7611"})
+	_, err = quorum.Recover(filepath.Join(data, setup.QuorumDir), quorum.Server{Name: "gateway-2", Address: "10.0.0.1:7611"})
 	await.NoError(t, err)
 	s.run("gateway-2 is the only voter", strings.TrimLeft(`
 ! cistern site remove gateway-2

@@ -1,0 +1,207 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"cistern/agent/admin/useradmin"
+	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/agent/config/siteconfig"
+	"cistern/agent/host/privdrop"
+	"cistern/agent/install/service"
+	"cistern/agent/rollout/configpush"
+	"cistern/agent/rollout/upgrade"
+	"cistern/agent/site"
+	"cistern/bridge/auth/users"
+	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/transport/sitekey"
+)
+
+// siteConfig is the configuration of all gateways of a new site.
+const siteConfig = `# The same file on all gateways of this site. Other keys: cistern config --all
+# Keys of a single gateway go into gateway.toml beside it.
+
+[gateway]
+site = %q
+
+[site]
+key_file = %q
+# Who may update gateways and add users: cistern operator
+operators = [%q]
+# The site starts when this many gateways have found each other.
+bootstrap_expect = %d
+# Gateways in one network find each other by mDNS. Across routers, name some:
+# join = ["10.0.0.11:7610", "10.0.0.12:7610"]
+
+# Devices on other machines need a listener, and a user: cistern user add NAME
+%[5]s[[mqtt.listener]]
+%[5]saddress = "0.0.0.0:1883"
+
+# The centre. Without one, gateways only store records.
+# [uplink.kafka]
+# brokers = ["kafka.example.com:9092"]
+`
+
+// KeyFile is the usual name of the file with the site's key.
+const KeyFile = "site.key"
+
+// Spec describes a new site.
+type Spec struct {
+	Name     string // "" for the default
+	KeyFile  string
+	Operator string // the public key
+	Gateways int
+}
+
+// Text returns the local config for all gateways of the site. Without isListening the listener for the network is a comment.
+func (s *Spec) Text(isListening bool) string {
+	comment := "# "
+	if isListening {
+		comment = ""
+	}
+	return fmt.Sprintf(siteConfig, cmp.Or(s.Name, config.Default().Gateway.Site), filepath.Base(s.KeyFile), s.Operator, s.Gateways, comment)
+}
+
+// UpdateKeys says where Init finds the public keys that may sign upgrades.
+type UpdateKeys struct {
+	PublicFile string // an update.pub to install; "" to keep the gateway's, or else use that in Dir
+	Dir        string // the operator's key directory, where Init generates a key pair if there is none
+}
+
+// CheckNoSite returns an [*Error] with reason HasSite, HasKeyFile or OtherSite if the gateway cannot start a new site.
+// Init checks this too, but a caller can fail before it generates an operator's key.
+func (g *Gateway) CheckNoSite() error {
+	switch {
+	case g.before.IsSite():
+		return &Error{Reason: HasSite, Err: fmt.Errorf("%s has a [site] already", g.File)}
+	case g.read(KeyFile) != nil:
+		return &Error{Reason: HasKeyFile, Err: fmt.Errorf("%s exists and was not changed", g.Path(KeyFile))}
+	case g.siteID() != "":
+		return errOtherSite("this gateway was a member of a site")
+	}
+	return nil
+}
+
+// Initialized is the result of Init.
+type Initialized struct {
+	Installed
+	UpdateKeys       []byte // the content of the gateway's update.pub
+	PrivateUpdateKey string // the path of the matching update.key if it is in UpdateKeys.Dir, or ""
+}
+
+// Init makes the gateway the first one of a new site: it generates the site's key and adds the site to the local config.
+// It ignores s.KeyFile. Besides the errors of CheckNoSite, it returns an [*Error] with reason InvalidUpdateKeys or InstallFailed.
+func (g *Gateway) Init(s Spec, keys UpdateKeys) (*Initialized, error) {
+	if err := g.CheckNoSite(); err != nil {
+		return nil, err
+	}
+	k, err := sitekey.Generate()
+	if err != nil {
+		return nil, err
+	}
+	r := &Initialized{Installed: Installed{change: "site-init"}}
+	if r.UpdateKeys, r.PrivateUpdateKey, err = g.findUpdateKeys(keys); err != nil {
+		return nil, err
+	}
+	text := g.read(config.MainFile)
+	for _, o := range []setting{{"gateway.site", s.Name}, {"site.key_file", KeyFile}, {"site.operators", []string{s.Operator}}, {"site.bootstrap_expect", s.Gateways}} {
+		if o.value == "" {
+			continue
+		}
+		if text, err = service.Set(text, o.key, o.value); err != nil {
+			return nil, err
+		}
+	}
+	files := map[string][]byte{config.MainFile: text, KeyFile: k.Line(), upgrade.PublicFile: r.UpdateKeys}
+	// The first gateway forms the site alone, so that its devices don't wait for the others.
+	if r.Config, err = g.install(r.change, files, site.Memory{Expect: new(1)}); err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// setting is a key of the configuration with its value.
+type setting struct {
+	key   string
+	value any
+}
+
+// findUpdateKeys returns the content of update.pub: that of keys.PublicFile, or the gateway's, or that in keys.Dir.
+// It makes the last one if it is missing; private is the path of its update.key.
+func (g *Gateway) findUpdateKeys(keys UpdateKeys) (public []byte, private string, err error) {
+	path := keys.PublicFile
+	if path == "" {
+		if public, err = ReadUpdateKeys(g.Path(upgrade.PublicFile)); public != nil || err != nil {
+			return public, "", err
+		}
+		dir := keys.Dir
+		path, private = filepath.Join(dir, upgrade.PublicFile), filepath.Join(dir, upgrade.PrivateFile)
+		if err := errors.Join(atomicfile.MkdirAll(dir, 0o700), upgrade.WriteKeys(dir)); err != nil && !errors.Is(err, fs.ErrExist) {
+			return nil, "", err
+		}
+	}
+	if _, err := upgrade.ReadPublicKeys(path); err != nil {
+		return nil, "", &Error{Reason: InvalidUpdateKeys, Err: err}
+	}
+	public, err = os.ReadFile(path)
+	return public, private, err
+}
+
+// ReadUpdateKeys returns the text of an update.pub, or nil if it is missing. It returns owner.ErrNotRootOnly if root runs this, and
+// a service could have written the file.
+func ReadUpdateKeys(path string) ([]byte, error) {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if service.ForConfig(path) != nil || privdrop.FindService(path) != nil {
+		if err := privdrop.CheckRootOnly(path); err != nil {
+			return nil, err
+		}
+	}
+	text, err := os.ReadFile(path)
+	if err == nil {
+		_, err = upgrade.ParsePublicKeys(path, text)
+	}
+	return text, err
+}
+
+// Adopt signs the users and the site config that the gateway had as a standalone one. Otherwise the gateways that join would
+// ignore them. Call it after Init and Restart.
+func (g *Gateway) Adopt(ctx context.Context, client *api.Client, loadKey useradmin.KeyFunc, logf configpush.Logf) error {
+	store, err := useradmin.Open(ctx, client, loadKey, true)
+	if err != nil {
+		return err
+	}
+	change, err := configpush.Begin(ctx, client, configpush.Options{Timeout: siteconfig.TrialDefault, Force: true}) // no value changes
+	if err != nil {
+		return err
+	}
+	own := slices.DeleteFunc(slices.Clone(store.Users), func(e users.Entry) bool { return e.FollowsFile || e.IsIgnored })
+	if len(own) == 0 && change.Site.Inherited == nil {
+		return nil
+	}
+	if change.Key, err = store.OperatorKey(); err != nil {
+		return err
+	}
+	if len(own) > 0 {
+		if err := store.Put(ctx, useradmin.Hashes(own), change.Key); err != nil {
+			return err
+		}
+		g.hooks.Notef("The site has the gateway's users: see `cistern user`.")
+	}
+	if change.Site.Inherited == nil {
+		return nil
+	}
+	if change.Next, err = change.Draft.Document(change.Site.ID, change.Site.NextRevision(), change.Timeout); err != nil {
+		return err
+	}
+	g.hooks.Notef("The site gets the gateway's site config: see `cistern config show --site-only`.")
+	return change.RollOut(ctx, logf)
+}

@@ -1,0 +1,213 @@
+package setup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/agent/install/service"
+	"cistern/agent/rollout/upgrade"
+	"cistern/agent/site"
+	"cistern/agent/site/invite"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/base/sys"
+	"cistern/gossip/metadata"
+)
+
+// Join adds the gateway to an existing site. Call [Gateway.BeginJoin], Install, Restart and AwaitSync, in that order.
+type Join struct {
+	*Gateway
+	Offer *invite.Offer
+	Host  api.Member // the inviting gateway
+	Own   string     // the address from which this machine reaches it
+
+	notCopied  []string // the per-gateway options of the inviting gateway
+	updateKeys []byte   // for a new update.pub; nil for none
+}
+
+// BeginJoin fetches the offer for an invitation, and checks that the gateway may join that site. It changes nothing.
+// It returns the errors of [invite.Fetch], or an [*Error] with reason OtherSite or UpdateKeysDiffer.
+func (g *Gateway) BeginJoin(ctx context.Context, code invite.Code) (j *Join, err error) {
+	j = &Join{Gateway: g}
+	if j.Offer, j.Own, err = invite.Fetch(ctx, code); err != nil {
+		return nil, err
+	}
+	for i := range j.Offer.Members {
+		m := &j.Offer.Members[i]
+		if m.Name = human.Printable(m.Name); m.Self {
+			j.Host = *m
+		}
+	}
+	switch id := j.siteID(); {
+	case j.running != nil && j.running.Site != nil && j.running.Site.Quorum.Removed:
+		return nil, errOtherSite("this gateway was removed from its site")
+	case id != "" && id != j.Offer.SiteID:
+		return nil, errOtherSite(fmt.Sprintf("this gateway belongs to another site (%s, id %s)", j.before.Gateway.Site, id))
+	}
+	if err := j.chooseUpdateKeys(code); err != nil {
+		return nil, err
+	}
+	return j, nil
+}
+
+// InstallUpdateKeysCommand returns the shell command that gives the gateway the update.pub in the current directory.
+func (g *Gateway) InstallUpdateKeysCommand() string {
+	return "sudo install -m 644 " + upgrade.PublicFile + " " + sys.ShellQuote(g.Path(upgrade.PublicFile))
+}
+
+// chooseUpdateKeys sets j.updateKeys. These keys install packages as root, so the inviting gateway's word does not count.
+func (j *Join) chooseUpdateKeys(code invite.Code) (err error) {
+	path := j.Path(upgrade.PublicFile)
+	if own := j.read(upgrade.PublicFile); own != nil {
+		if offered := j.Offer.UnverifiedUpdateKeys; offered != nil && !bytes.Equal(own, offered) {
+			j.hooks.Notef("%s has another %s. This gateway keeps its own. To take that one, delete %s, and join again.", j.Host.Name, upgrade.PublicFile, path)
+		}
+		return nil
+	}
+	if j.updateKeys, err = code.UpdateKeys(j.Offer); err != nil {
+		return &Error{Reason: UpdateKeysDiffer, Err: fmt.Errorf("%w; nothing was changed", err)}
+	}
+	if j.updateKeys == nil && j.Offer.UnverifiedUpdateKeys != nil {
+		j.hooks.Notef("Warning: the code was made without %s, so this gateway accepts no updates. To change that, copy yours here, and run %s.", upgrade.PublicFile, "`"+j.InstallUpdateKeysCommand()+"`")
+	}
+	return nil
+}
+
+// Joined is the result of [Join.Install].
+type Joined struct {
+	Installed
+	Name      string   // the gateway's name in the site
+	UpToDate  bool     // it is a member with the same files already, so nothing was installed and only Name is set
+	Changed   []string // the files that are new or different
+	HadConfig bool     // it had a cistern.toml before
+	NotCopied []string // the per-gateway options of the inviting gateway, other than those in [gateway]
+}
+
+// Install writes the files of the offer into the gateway's config directory. name is the gateway's new name, or "" to keep the
+// current one if possible. It returns an [*Error] with reason NameTaken or InstallFailed.
+func (j *Join) Install(name string) (*Joined, error) {
+	files, err := j.makeFiles()
+	if err != nil {
+		return nil, err
+	}
+	if name, err = j.chooseName(name, files); err != nil {
+		return nil, err
+	}
+	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(files)), func(name string) bool {
+		old := j.read(name)
+		return old != nil && bytes.Equal(old, files[name])
+	})
+	isMember := j.running != nil && j.running.Site != nil && j.running.Site.Formed
+	if isMember && len(changed) == 0 {
+		return &Joined{Name: name, UpToDate: true}, nil
+	}
+	memory := site.Memory{Gateways: j.Offer.Gateways}
+	if j.Offer.SiteID != "" {
+		memory.Expect = new(0)
+	}
+	r := &Joined{Installed: Installed{change: "site-join"}, Name: name, Changed: changed, HadConfig: j.read(config.MainFile) != nil}
+	r.NotCopied = slices.DeleteFunc(j.notCopied, func(key string) bool { return strings.HasPrefix(key, "gateway.") })
+	if r.Config, err = j.install(r.change, files, memory); err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// chooseName returns the gateway's name, and writes it into the overlay if it is a new one. requested may be "". If a
+// gateway that runs has the host name already, as with several "raspberrypi", the end of this one's address is added.
+func (j *Join) chooseName(requested string, files map[string][]byte) (name string, err error) {
+	present := j.name
+	isTaken := func(name string) bool {
+		return slices.ContainsFunc(j.Offer.Members, func(m api.Member) bool {
+			isThis := j.running != nil && j.running.Site != nil && j.running.Site.Self() != nil && j.running.Site.Self().Address == m.Address
+			return m.Name == name && m.State == api.MemberAlive && !isThis
+		})
+	}
+	name = cmp.Or(requested, present)
+	if isTaken(name) && requested == "" && j.before.Gateway.Name == "" {
+		name += "-" + j.Own[strings.LastIndexAny(j.Own, ".:")+1:]
+		j.hooks.Notef("Another gateway has the name %s, so this one is %s.", present, name)
+	}
+	if isTaken(name) {
+		return "", &Error{Reason: NameTaken, Err: fmt.Errorf("the site has a gateway %s, and it is running; nothing was changed", name)}
+	}
+	if name != present {
+		files[config.OverlayFile], err = service.Set(j.overlay(files), "gateway.name", name)
+	}
+	return name, err
+}
+
+// Membership is how far a joining gateway has come.
+type Membership int
+
+const (
+	NotJoined Membership = iota // it has not joined in time, and keeps trying
+	Forming                     // it has found other gateways, but the site needs more of them to form
+	Member                      // it has joined; some of its replicas may still be catching up
+)
+
+// AwaitSync waits up to 30 seconds until the restarted gateway is in sync, and returns its last status. If the gateway does not
+// respond as part of a site in that time, it returns an [*Error] with reason NoStatus.
+func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *api.Document, error) {
+	for began := time.Now(); ; {
+		d, err := client.Status(ctx)
+		isLate := time.Since(began) > syncWait
+		switch {
+		case err != nil || d.Site == nil:
+			if isLate {
+				return NotJoined, nil, &Error{Reason: NoStatus, Err: cmp.Or(err, api.ErrNoSite)}
+			}
+		case !d.Site.Formed && j.Offer.SiteID == "" && len(d.Site.Members) > 1:
+			return Forming, d, nil
+		case !d.Site.Formed || d.Site.WaitsFor != "":
+			if isLate {
+				return NotJoined, d, nil
+			}
+		case !isLate && !HasSiteConfig(d, j.Offer.Revision): // it restarts once more for that
+		default:
+			if has, lacks := CountInSync(d); isLate || lacks == 0 && (has > 0 || time.Since(began) > placeWait) {
+				return Member, d, nil
+			}
+		}
+		if err := retry.Sleep(ctx, syncPoll); err != nil {
+			return NotJoined, nil, err
+		}
+	}
+}
+
+const (
+	syncPoll = 100 * time.Millisecond
+	syncWait = 30 * time.Second
+	// placeWait is how long a new member waits for its first replica. A site may have enough gateways without it.
+	placeWait = 3 * time.Second
+)
+
+// HasSiteConfig reports whether a gateway runs with a revision of the site's settings or a later one, or has refused it.
+func HasSiteConfig(d *api.Document, revision int64) bool {
+	s := cmp.Or(d.Settings, new(api.SettingsState))
+	return s.Revision >= revision && !s.Trial || s.Refused != nil
+}
+
+// CountInSync returns the numbers of a gateway's replicas that are in sync, and that are not. has is without tables,
+// which every gateway has.
+func CountInSync(d *api.Document) (has, lacks int) {
+	for s, p := range d.Partitions() {
+		switch {
+		case s.Origin != "":
+		case !slices.Contains(p.Replicas, d.Gateway.Name):
+		case !slices.Contains(p.ISR, d.Gateway.Name):
+			lacks++
+		case !metadata.IsReserved(s.Name):
+			has++
+		}
+	}
+	return has, lacks
+}

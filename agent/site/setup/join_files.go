@@ -1,0 +1,137 @@
+package setup
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"path"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+
+	"cistern/agent/config"
+	"cistern/agent/install/service"
+	"cistern/agent/rollout/upgrade"
+)
+
+// makeFiles returns the files of the offer for this gateway's folder, by their names there.
+func (j *Join) makeFiles() (files map[string][]byte, err error) {
+	text, err := j.withoutHost(j.Offer.Config)
+	if err != nil {
+		return nil, fmt.Errorf("the %s of %s: %w", config.MainFile, j.Host.Name, err)
+	}
+	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, upgrade.PublicFile: j.updateKeys} // reserves the names
+	if j.Service != nil {
+		for _, file := range j.Service.EnvironmentFiles() { // root's processes get their variables
+			files[strings.TrimPrefix(file, j.Service.Folder+"/")] = nil
+		}
+	}
+	for _, written := range slices.Sorted(maps.Keys(j.Offer.Files)) {
+		name, isSame := j.nameFor(written, files)
+		if files[name] = append([]byte{}, j.Offer.Files[written]...); !isSame {
+			text = replaceString(text, written, name)
+		}
+	}
+	overlay, _ := config.Parse(config.OverlayFile, j.read(config.OverlayFile)) // install reports errors
+	for _, f := range overlay.Files() {
+		if f.Key != "site.key_file" { // such as this gateway's own certificate
+			delete(files, strings.TrimPrefix(f.Path, j.Path("")+"/"))
+		}
+	}
+	files[config.MainFile] = append([]byte{}, text...)
+	maps.DeleteFunc(files, func(_ string, content []byte) bool { return content == nil })
+	return files, j.keepOwnKeys(files)
+}
+
+// withoutHost returns the inviting gateway's configuration without the keys and the address of that gateway.
+func (j *Join) withoutHost(text []byte) (_ []byte, err error) {
+	c, _ := config.Parse(config.MainFile, text) // install reports errors
+	options := c.PerGatewayOptions(text)
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		value, _ := options[key].(string)
+		host, port, _ := net.SplitHostPort(value)
+		ip, _ := netip.ParseAddr(host)
+		switch {
+		case j.isDefault(key, options[key]):
+		case c.ScopeOf(key) == config.PerGateway || port == "":
+			j.notCopied = append(j.notCopied, key)
+			if text, err = service.Remove(text, key); err != nil || c.PerGatewayOptions(text)[key] != nil {
+				return nil, fmt.Errorf("%s can't be left out: move it into %s there", key, config.OverlayFile)
+			}
+		case host != "" && !ip.IsLoopback() && !ip.IsUnspecified():
+			text = replaceString(text, value, ":"+port)
+		}
+	}
+	// A listener on one address must not get all addresses: it may have no users.
+	host, _, _ := net.SplitHostPort(j.Host.Address)
+	for _, address := range append([]string{c.Kafka.Address, c.Status.HTTP}, c.MQTT.Addresses()...) {
+		if h, port, err := net.SplitHostPort(address); err == nil && h == host && !net.ParseIP(h).IsLoopback() {
+			text = replaceString(text, address, net.JoinHostPort(j.Own, port))
+		}
+	}
+	return text, nil
+}
+
+// isDefault reports whether the value of a per-gateway option is right for this gateway, whichever file has it.
+func (j *Join) isDefault(key string, value any) bool {
+	return key == "gateway.data" && value == config.PackageData && j.Service != nil
+}
+
+// nameFor returns the local name for a file of the offer. The name is not a key of taken. isSame reports whether the path in
+// the configuration needs no change.
+func (j *Join) nameFor(written string, taken map[string][]byte) (name string, isSame bool) {
+	name = path.Clean(written)
+	if j.Service != nil {
+		name = strings.TrimPrefix(name, j.Service.Folder+"/")
+	}
+	_, isTaken := taken[name]
+	isFlat := !strings.Contains(name, "/") || j.Service != nil
+	if filepath.IsLocal(name) && isFlat && !strings.HasPrefix(name, ".") && !isTaken {
+		return name, true
+	}
+	base := strings.TrimLeft(filepath.Base(name), "./")
+	for n := 1; ; n++ {
+		if name = base; n > 1 {
+			name = fmt.Sprintf("%d-%s", n, base)
+		}
+		if _, isTaken := taken[name]; !isTaken && j.Offer.Files[name] == nil && name != "" {
+			return name, false
+		}
+	}
+}
+
+// keepOwnKeys moves the keys of this gateway from its present cistern.toml into the overlay in files.
+func (j *Join) keepOwnKeys(files map[string][]byte) (err error) {
+	c, _ := config.Parse(config.MainFile, files[config.MainFile]) // install reports errors
+	own, shared, overlay := c.PerGatewayOptions(j.read(config.MainFile)), c.PerGatewayOptions(files[config.MainFile]), c.PerGatewayOptions(j.overlay(files))
+	for _, key := range slices.Sorted(maps.Keys(own)) {
+		value := own[key]
+		isCovered := reflect.DeepEqual(value, shared[key]) || j.isDefault(key, value)
+		if isCovered || overlay[key] != nil {
+			continue
+		}
+		if files[config.OverlayFile], err = service.Set(j.overlay(files), key, value); err != nil {
+			return fmt.Errorf("%s: %w", j.Path(config.OverlayFile), err)
+		}
+	}
+	return nil
+}
+
+// overlay returns the overlay in files, or else the present one.
+func (j *Join) overlay(files map[string][]byte) []byte {
+	if text, ok := files[config.OverlayFile]; ok {
+		return text
+	}
+	return j.read(config.OverlayFile)
+}
+
+// replaceString replaces a string in a TOML text, in whichever table it is.
+func replaceString(text []byte, old, new string) []byte {
+	for _, quoted := range []string{`"` + old + `"`, "'" + old + "'"} {
+		text = bytes.ReplaceAll(text, []byte(quoted), fmt.Appendf(nil, "%q", new))
+	}
+	return text
+}

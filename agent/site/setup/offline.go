@@ -1,0 +1,133 @@
+package setup
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"cistern/agent"
+	"cistern/agent/config"
+	"cistern/gossip/metadata"
+	"cistern/gossip/quorum"
+	"cistern/segstore"
+)
+
+// QuorumDir is the folder in a gateway's data folder that has the metadata of its site.
+const QuorumDir = "quorum"
+
+// Stopped is a stopped gateway of a site, and the site's metadata on its disk.
+type Stopped struct {
+	Config config.Config
+	quorum.Report
+}
+
+// InspectStopped reads the metadata of the stopped gateway with config c. It returns an [*Error] with reason NoStore, Running
+// or NotMember. With NoStore, the error wraps [fs.ErrNotExist] if the data directory is missing.
+func InspectStopped(c config.Config) (*Stopped, error) {
+	c.Gateway.Name = agent.Name(&c.Gateway)
+	n, err := segstore.Inspect(c.Gateway.Data)
+	if err != nil {
+		return nil, &Error{Reason: NoStore, Err: err}
+	}
+	if n.InUse {
+		return nil, &Error{Reason: Running, Err: errors.New("a gateway is running on this store")}
+	}
+	report, err := quorum.Inspect(filepath.Join(c.Gateway.Data, QuorumDir))
+	isEmpty := err == nil && report.LogIndex == 0 && len(report.Promised) == 0
+	if isEmpty || errors.Is(err, fs.ErrNotExist) {
+		return nil, errNotMember(&c)
+	}
+	return &Stopped{c, report}, err
+}
+
+func errNotMember(c *config.Config) error {
+	return &Error{Reason: NotMember, Err: fmt.Errorf("the gateway in %s does not belong to a site", c.Gateway.Data)}
+}
+
+// Leave makes the gateway forget its site. It keeps its records.
+func (s *Stopped) Leave() error { return agent.ForgetSite(s.Config) }
+
+// PlanRecovery checks that the site has no majority without the gateways in gone, and returns this gateway as the new
+// voter. It returns an [*Error] with reason NotMember, UnknownSelf, UnknownGateway or MajorityRemains.
+func (s *Stopped) PlanRecovery(gone []string) (self quorum.Server, err error) {
+	if s.LogIndex == 0 {
+		return self, errNotMember(&s.Config)
+	}
+	if self, err = s.self(); err != nil {
+		return self, err
+	}
+	return self, s.checkMajorityIsGone(gone)
+}
+
+// Recover makes self, from PlanRecovery, the only voter. It returns the site's new ID.
+func (s *Stopped) Recover(self quorum.Server) (siteID string, err error) {
+	done, err := agent.RecoverSite(s.Config, self)
+	if err != nil {
+		return "", err
+	}
+	return done.NewSite, nil
+}
+
+// checkMajorityIsGone returns an error if a name is unknown, or if the other voters are a majority. These could go on with the
+// site, so a recovery would make a second one.
+func (s *Stopped) checkMajorityIsGone(gone []string) error {
+	known := s.names()
+	for _, name := range gone {
+		if !slices.Contains(known, name) {
+			return &Error{Reason: UnknownGateway, Members: known, Err: fmt.Errorf("the site has no gateway %q", name)}
+		}
+	}
+	voters := s.Voters()
+	remaining := slices.DeleteFunc(slices.Clone(voters), func(name string) bool { return slices.Contains(gone, name) })
+	if 2*len(remaining) <= len(voters) {
+		return nil
+	}
+	return &Error{Reason: MajorityRemains, Err: fmt.Errorf("this gateway is stopped, and its site keeps a majority: %s", strings.Join(remaining, ", "))}
+}
+
+// names returns the gateways of the site, sorted.
+func (s *Stopped) names() (all []string) {
+	for _, x := range s.Servers {
+		all = append(all, x.Name)
+	}
+	for _, m := range s.Members {
+		all = append(all, m.Name)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// Voters returns the names of the voters of the quorum.
+func (s *Stopped) Voters() (names []string) {
+	for _, x := range s.Servers {
+		if x.Voter {
+			names = append(names, x.Name)
+		}
+	}
+	return names
+}
+
+// self returns this gateway as a voter, with the address that the site has for it.
+func (s *Stopped) self() (quorum.Server, error) {
+	name := s.Config.Gateway.Name
+	for _, x := range s.Servers {
+		if x.Name == name {
+			return x, nil
+		}
+	}
+	for _, m := range s.Members {
+		if m.Name == name {
+			return quorum.Server{Name: name, Address: m.Address}, nil
+		}
+	}
+	return quorum.Server{}, &Error{Reason: UnknownSelf, Members: s.names(), Err: fmt.Errorf("the site has no gateway %q", name)}
+}
+
+// InSync returns the ISR and the ELR of a partition. If the ISR is empty, it returns the last one that was not.
+func (s *Stopped) InSync(id metadata.PartitionID) []string {
+	p := s.Image.Partition(id)
+	return s.Image.NamesOf(slices.Concat(p.ISR, p.ELR, p.LastISR))
+}
