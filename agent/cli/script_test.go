@@ -52,6 +52,8 @@ func TestMain(m *testing.M) {
 		agent.InMemory = func(string) string { return "" }
 	}
 	if os.Getenv(runProgram) != "" {
+		// A gateway recognizes another one by its process name. Only Linux has this file.
+		_ = os.WriteFile("/proc/self/comm", []byte("cistern"), 0)
 		os.Exit(Main())
 	}
 	os.Exit(m.Run())
