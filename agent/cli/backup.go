@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/admin/backup"
+	"cistern/agent/admin/useradmin"
 	"cistern/agent/api"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/human"
@@ -55,7 +55,7 @@ func newBackup() *cobra.Command {
 		if err := errors.Join(backup.Write(f, b), f.Sync(), f.Close()); err != nil {
 			return errors.Join(err, os.Remove(path))
 		}
-		return writeLine(c.OutOrStdout(), "%s has the configuration of %s, %s and %s. It has secrets: keep it safe.", path, printable(b.Manifest.Site),
+		return writeLine(c.OutOrStdout(), "%s has the configuration of %s, %s and %s. It has secrets: keep it safe.", path, human.Printable(b.Manifest.Site),
 			human.Plural(len(b.Config.Files), "file"), human.Plural(len(users.Parse("", b.Users).Names()), "user"))
 	})
 }
@@ -101,47 +101,47 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err != nil {
 		return err
 	}
-	current, err := requireBackup(api.PrepareRestore.Send(c.Context(), change.client, struct{}{}))
+	current, err := requireBackup(api.PrepareRestore.Send(c.Context(), change.Client, struct{}{}))
 	if err != nil {
 		return unchanged(err)
 	}
-	store, err := openUserStore(c.Context(), change.client, &flags.remote, false)
+	store, err := useradmin.Open(c.Context(), change.Client, flags.remote.operator.load, false)
 	if err != nil {
 		return err
 	}
-	key, err := store.signingKey()
+	key, err := store.SigningKey()
 	if err != nil {
-		return err
+		return flags.remote.explainUsers(err)
 	}
-	change.file, change.text = path+":"+backup.ConfigFile, want.Config.Text
-	if err := change.draft.Restore(change.layers, &current.Config, &want.Config, change.file); err != nil {
+	change.File, change.Text = path+":"+backup.ConfigFile, want.Config.Text
+	if err := change.Draft.Restore(change.Layers, &current.Config, &want.Config, change.File); err != nil {
 		return unchanged(err)
 	}
-	if err := change.preview(c); err != nil {
+	if err := previewChange(c, change); err != nil {
 		return err
 	}
-	out, hashes := c.OutOrStdout(), changedUsers(users.Parse("", current.Users), wantUsers)
-	if change.next == nil && len(hashes) == 0 {
+	out, hashes := c.OutOrStdout(), useradmin.Diff(users.Parse("", current.Users), wantUsers)
+	if change.Next == nil && len(hashes) == 0 {
 		return writeLine(out, "nothing to change: the site has this configuration and these users already")
 	}
 	printUserChanges(out, hashes)
 	if from := want.Manifest.Site; from != current.Manifest.Site {
-		writeLine(out, "The backup is of the site %s, and this one keeps its name %s.", printable(from), printable(current.Manifest.Site))
+		writeLine(out, "The backup is of the site %s, and this one keeps its name %s.", human.Printable(from), human.Printable(current.Manifest.Site))
 	}
 	if err := confirmOnTerminal(c, "Restore this on all gateways?"); err != nil {
 		return err
 	}
 	// The users come first: the health check of the configuration needs devices that can log in.
 	if len(hashes) > 0 {
-		if err := store.put(c.Context(), hashes, key); err != nil {
-			return err
+		if err := store.Put(c.Context(), hashes, key); err != nil {
+			return flags.remote.explainUsers(err)
 		}
 		writeLine(out, "the users are restored")
 	}
-	if change.next == nil {
+	if change.Next == nil {
 		return nil
 	}
-	if err = change.rollOut(c); err != nil && len(hashes) > 0 {
+	if err = rollOutChange(c, change); err != nil && len(hashes) > 0 {
 		return fmt.Errorf("the users are restored, but not the configuration: %w", err)
 	}
 	return err
@@ -161,17 +161,6 @@ func readBackup(path string) (*backup.Backup, *users.File, error) {
 	return b, all, all.Problem()
 }
 
-// changedUsers returns the hashes that make the users of want out of those of current.
-func changedUsers(current, want *users.File) map[string]string {
-	hashes := want.Hashes()
-	for name, has := range current.Hashes() {
-		if hashes[name] = cmp.Or(hashes[name], users.Removed); hashes[name] == has {
-			delete(hashes, name)
-		}
-	}
-	return hashes
-}
-
 func printUserChanges(w io.Writer, hashes map[string]string) {
 	var set, removed []string
 	for _, name := range slices.Sorted(maps.Keys(hashes)) {
@@ -187,7 +176,7 @@ func printUserChanges(w io.Writer, hashes map[string]string) {
 			names = append(names[:most], fmt.Sprintf("and %d more", rest))
 		}
 		if len(names) > 0 {
-			writeLine(w, "%s: %s", title, printable(strings.Join(names, ", ")))
+			writeLine(w, "%s: %s", title, human.Printable(strings.Join(names, ", ")))
 		}
 	}
 	list("Users that get the password of the backup", set)

@@ -14,6 +14,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/rollout/configpush"
 	"cistern/gossip/base/human"
 )
 
@@ -79,7 +80,7 @@ func readShownConfig(ctx context.Context, gateway *gatewayFlags, of string) (*sh
 	if err != nil {
 		return nil, err
 	}
-	layers, err := layersOf(ctx, client.Of(of))
+	layers, err := configpush.Layers(ctx, client.Of(of))
 	if errors.Is(err, api.ErrNotRunning) && of == "" && gateway.config+gateway.data != "" {
 		c, err := gateway.loadEffective()
 		return &shownConfig{layers: c.Layers()}, err
@@ -93,9 +94,9 @@ func readShownConfig(ctx context.Context, gateway *gatewayFlags, of string) (*sh
 
 func originOf(o config.Option) string {
 	if o.Written != nil {
-		return printable(o.Origin) + ", from " + config.FormatValue(o.Written)
+		return human.Printable(o.Origin) + ", from " + config.FormatValue(o.Written)
 	}
-	return printable(o.Origin)
+	return human.Printable(o.Origin)
 }
 
 // writeHeader writes the revision of the site config, and the gateways that don't run it, as comments.
@@ -116,7 +117,7 @@ func (s *shownConfig) writeHeader(b *strings.Builder) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
 		if r := s.Reports[name]; r.Revision != revision || r.Phase != siteconfig.Running {
-			fmt.Fprintf(b, "# %s %s\n", printable(name), describeReport(r))
+			fmt.Fprintf(b, "# %s %s\n", human.Printable(name), configpush.DescribeReport(r))
 		}
 	}
 }
@@ -128,36 +129,15 @@ func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 		text = s.Confirmed.Text
 	}
 	for line := range strings.Lines(text) {
-		b.WriteString(printable(strings.TrimSuffix(line, "\n")) + "\n")
+		b.WriteString(human.Printable(strings.TrimSuffix(line, "\n")) + "\n")
 	}
-}
-
-func describeReport(r siteconfig.Report) string {
-	text := map[siteconfig.Phase]string{
-		siteconfig.Ready: "can use revision %d", siteconfig.Starting: "starts with revision %d",
-		siteconfig.Running: "runs revision %d", siteconfig.Refused: "does not use revision %d",
-	}[r.Phase]
-	if r.Revision == 0 {
-		return "runs without settings of the site"
-	}
-	text = fmt.Sprintf(text, r.Revision)
-	if r.Reason != "" {
-		text += ": " + printable(human.OneLine(r.Reason))
-	}
-	return text
 }
 
 // describeOutcome returns the state of a change through the centre.
 func describeOutcome(o siteconfig.Outcome) string {
-	text := fmt.Sprintf("revision %d is %s", o.Revision, printable(o.State))
+	text := fmt.Sprintf("revision %d is %s", o.Revision, human.Printable(o.State))
 	if o.Reason != "" {
-		text += ": " + printable(human.OneLine(o.Reason))
+		text += ": " + human.Printable(human.OneLine(o.Reason))
 	}
 	return text
-}
-
-// layersOf returns the inputs of a gateway's effective configuration.
-func layersOf(ctx context.Context, c *api.Client) (config.Layers, error) {
-	layers, err := c.Layers(ctx)
-	return config.Layers(layers), err
 }

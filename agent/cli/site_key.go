@@ -8,6 +8,8 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
+	"cistern/agent/site/setup"
+	"cistern/gossip/base/human"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -66,7 +68,7 @@ func newSiteKey() *cobra.Command {
 
 // newKeyOrder returns a command that changes a key file and prints the next step.
 func newKeyOrder(use, short string, change func(path string) (next string, err error)) *cobra.Command {
-	path := siteKeyFile
+	path := setup.KeyFile
 	c := &cobra.Command{
 		Use:   use,
 		Short: short,
@@ -92,7 +94,7 @@ func showKeys(b *strings.Builder, _ colors, s *api.Site) {
 	t.row("GATEWAY", "STATE", "KEYS")
 	for i := range s.Members {
 		m := &s.Members[i]
-		t.row(m.Name, m.State, orDash(printable(m.Keys)))
+		t.row(m.Name, m.State, orDash(human.Printable(m.Keys)))
 	}
 	t.write(b)
 }
