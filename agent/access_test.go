@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/session"
@@ -38,7 +39,7 @@ func TestAccessOnSite(t *testing.T) {
 	await.True(t, func() bool { return a.mqtt.Load() != nil && b.mqtt.Load() != nil }, "the MQTT servers")
 	hash, _ := users.Hash("secret", true)
 	ctx := await.Context(t)
-	if err := a.userStore.Put(ctx, users.Change{Name: "adam", Value: hash}, users.Change{Name: "eve", Value: hash}); err != nil {
+	if err := a.userStore.Put(ctx, userlist.Change{Name: "adam", Value: hash}, userlist.Change{Name: "eve", Value: hash}); err != nil {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { return b.users.Has("eve") }, "the users at the other gateway")
@@ -81,7 +82,7 @@ func TestAccessOnSite(t *testing.T) {
 	}
 
 	device = connect(0, "eve")
-	if err := b.userStore.Put(ctx, users.Change{Name: "eve", Value: users.Removed}); err != nil {
+	if err := b.userStore.Put(ctx, userlist.Change{Name: "eve", Value: userlist.Removed}); err != nil {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "its user was removed")
@@ -120,7 +121,7 @@ func TestNamesNeedPasswordsOnceThereAreUsers(t *testing.T) {
 	}
 	expect("admin", "any", true)
 	hash, _ := users.Hash("secret", true)
-	await.NoError(t, a.userStore.Put(await.Context(t), users.Change{Name: "admin", Value: hash}))
+	await.NoError(t, a.userStore.Put(await.Context(t), userlist.Change{Name: "admin", Value: hash}))
 	await.True(t, func() bool { return a.users.Has("admin") }, "the user")
 	expect("admin", "any", false)
 	expect("admin", "secret", true)

@@ -33,6 +33,7 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/mqtt/source"
 	"cistern/firmware/board"
+	"cistern/firmware/hardware"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/quota"
 	"cistern/segstore"
@@ -60,10 +61,10 @@ type Agent struct {
 	// The parts, in the order in which open makes them.
 	store        *segstore.Store
 	flashShares  *quota.Flash
-	relay        *relay.Relay // nil on a standalone gateway
-	instanceID   string       // see newInstanceID
-	dataDisk     board.Disk   // at the start
-	site         *site.Site   // a site of one without [site]
+	relay        *relay.Relay  // nil on a standalone gateway
+	instanceID   string        // see newInstanceID
+	dataDisk     hardware.Disk // at the start
+	site         *site.Site    // a site of one without [site]
 	bootTimes    *clock.BootTimes
 	budget       *ingest.Budget      // nil without a write budget
 	ingest       *ingest.Accumulator // for the streams of the site

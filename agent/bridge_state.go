@@ -5,11 +5,11 @@ import (
 	"strings"
 	"time"
 
-	"cistern/bridge/drain"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
@@ -38,7 +38,7 @@ func (a *Agent) connectionStates() map[string]func() string {
 	}
 	if topic := a.config.Uplink.MQTT.LocalStateTopic; isSysState(topic) {
 		states[topic] = func() string {
-			return stateOf(a.outbox.UplinkState() == drain.UplinkUp || a.site.HasPeerWithUplink())
+			return stateOf(a.outbox.UplinkState() == status.UplinkUp || a.site.HasPeerWithUplink())
 		}
 	}
 	return states

@@ -10,12 +10,12 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -115,7 +115,7 @@ func startBridge(t *testing.T, a *Agent) (address string, stop func()) {
 
 func (a *Agent) isBridged() bool {
 	isSubscribing := slices.ContainsFunc(a.sourceStatus(), func(s api.Source) bool { return len(s.Subscriptions) == 0 })
-	return a.outbox.UplinkState() == drain.UplinkUp && !isSubscribing
+	return a.outbox.UplinkState() == status.UplinkUp && !isSubscribing
 }
 
 // storedIn returns the records of a stream as "TOPIC=PAYLOAD", followed by " snapshot" for those with that header.
@@ -331,7 +331,7 @@ func TestBridgeOnSite(t *testing.T) {
 		c.Internal.RebalanceAfter = await.Limit
 	})
 	devices := []*peer{connectPeer(t, gateways[0].awaitMQTT(t), "down"), connectPeer(t, gateways[1].awaitMQTT(t), "down")}
-	isStandby := func(a *Agent) bool { return a.outbox.UplinkState() == drain.UplinkStandby }
+	isStandby := func(a *Agent) bool { return a.outbox.UplinkState() == status.UplinkStandby }
 	await.True(t, func() bool {
 		return slices.ContainsFunc(gateways[:], (*Agent).isBridged) && slices.ContainsFunc(gateways[:], isStandby)
 	}, "one gateway with the bridge, and one on standby")

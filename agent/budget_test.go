@@ -5,23 +5,23 @@ import (
 	"testing"
 
 	"cistern/agent/config"
-	"cistern/firmware/board"
+	"cistern/firmware/hardware"
 )
 
 func TestWriteBudgetDependsOnTheDisk(t *testing.T) {
-	auto, card := config.Default().Storage.DailyWriteBudget, board.Disk{Device: "mmcblk0", Kind: board.SD, Bytes: 32e9}
-	ssd := board.Disk{Device: "nvme0n1", Kind: board.Other, Bytes: 256e9}
+	auto, card := config.Default().Storage.DailyWriteBudget, hardware.Disk{Device: "mmcblk0", Kind: hardware.SD, Bytes: 32e9}
+	ssd := hardware.Disk{Device: "nvme0n1", Kind: hardware.Other, Bytes: 256e9}
 	for _, test := range []struct {
 		configured int64
-		disk       board.Disk
+		disk       hardware.Disk
 		wantMB     int64
 		why        string
 	}{
 		{auto, card, 8219, "mmcblk0 (30G) lasts 8 years"},
-		{auto, board.Disk{Device: "mmcblk1", Kind: board.EMMC, Bytes: 8e9}, 2054, "mmcblk1"},
-		{auto, board.Disk{Device: "sda", Kind: board.Other, Stick: true, Bytes: 64e9}, 16438, "sda"},
+		{auto, hardware.Disk{Device: "mmcblk1", Kind: hardware.EMMC, Bytes: 8e9}, 2054, "mmcblk1"},
+		{auto, hardware.Disk{Device: "sda", Kind: hardware.Other, Stick: true, Bytes: 64e9}, 16438, "sda"},
 		{auto, ssd, 0, "nvme0n1 is not a card"},
-		{auto, board.Disk{}, 0, "no card"},
+		{auto, hardware.Disk{}, 0, "no card"},
 		{5e9, ssd, 5000, "daily_write_budget"},
 		{0, card, 0, "daily_write_budget"},
 	} {

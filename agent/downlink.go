@@ -9,6 +9,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/downlink"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
 )
@@ -41,9 +42,9 @@ const (
 )
 
 // downlinkStatus returns the state of the downlink, or nil if none is configured.
-func (a *Agent) downlinkStatus() *downlink.Status {
+func (a *Agent) downlinkStatus() *status.Downlink {
 	if err := a.config.DownlinkError(); err != nil {
-		return &downlink.Status{Error: err.Error(), FailingSeconds: time.Since(a.started).Seconds()}
+		return &status.Downlink{Error: err.Error(), FailingSeconds: time.Since(a.started).Seconds()}
 	}
 	return a.downlink.Status()
 }

@@ -11,6 +11,7 @@ import (
 	"cistern/bridge/auth"
 	"cistern/bridge/auth/acl"
 	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
 )
@@ -46,8 +47,8 @@ func (a *Agent) verifierIfUsers() auth.Authenticator {
 // handleUsers lets a server carry out the admin requests for users.
 func (a *Agent) handleUsers(s *admin.Server) {
 	api.PutUsers.Handle(s, func(ctx context.Context, changes api.UserChanges) error { return a.userStore.Put(ctx, changes...) })
-	api.GetUsers.Handle(s, func(context.Context) (*users.List, error) { return a.userStore.List(false), nil })
-	api.ExportUsers.Handle(s, func(context.Context, struct{}) (*users.List, error) { return a.userStore.List(true), nil })
+	api.GetUsers.Handle(s, func(context.Context) (*userlist.List, error) { return a.userStore.List(false), nil })
+	api.ExportUsers.Handle(s, func(context.Context, struct{}) (*userlist.List, error) { return a.userStore.List(true), nil })
 	api.GetLogins.Handle(s, func(_ context.Context, q api.UserQuery) (*api.Logins, error) {
 		return a.describeLogins(q.User), nil
 	})

@@ -16,7 +16,7 @@ import (
 
 	"cistern/agent/admin"
 	"cistern/agent/api"
-	"cistern/firmware/board"
+	"cistern/firmware/hardware"
 )
 
 var updateDocs = flag.Bool("update", false, "write the generated parts of docs/metrics.md and docs/monitoring/alerts.yml")
@@ -92,7 +92,7 @@ func TestMetricsPage(t *testing.T) {
 	next() // the gateway is ready
 	var d api.Document
 	fill(reflect.ValueOf(&d).Elem())
-	d.Board.Disks[0].PreEOL, d.Board.Disks[0].Recent.Seconds = board.PreEOLNormal, 1e6
+	d.Board.Disks[0].PreEOL, d.Board.Disks[0].Recent.Seconds = hardware.PreEOLNormal, 1e6
 	d.Storage.Forecast.State = api.ForecastSteady
 	text := a.metricsOf(t, &d)
 

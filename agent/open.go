@@ -216,7 +216,7 @@ func (a *Agent) otherGateway(name string) (*api.Client, error) {
 }
 
 // backup carries out status.GetBackup.
-func (a *Agent) backup(context.Context, struct{}) (*backup.Backup, error) {
+func (a *Agent) backup(context.Context, struct{}) (*api.Backup, error) {
 	if trial := a.settingsFolder.State().Trial; trial != nil {
 		return nil, fmt.Errorf("revision %d of the site config is being rolled out: try again when it is committed or rolled back", trial.Revision)
 	}

@@ -12,8 +12,8 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/source"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -67,7 +67,7 @@ func (a *Agent) runBridge(ctx context.Context) {
 	defer state.Wait()
 	state.Go(func() {
 		a.publishState(ctx, stateTopic{topic: m.LocalStateTopic, from: m.URL, state: func() (isUp, isOurs bool) {
-			return a.outbox.UplinkState() == drain.UplinkUp, a.outbox.HasBridgeID()
+			return a.outbox.UplinkState() == status.UplinkUp, a.outbox.HasBridgeID()
 		}})
 	})
 	if len(m.Topics.Inbound()) == 0 {
@@ -133,11 +133,11 @@ func (r *reader) read(ctx context.Context) error {
 }
 
 // status returns the state of the connection to the broker. While another gateway reads, it has only the URL.
-func (r *reader) status() source.Status {
+func (r *reader) status() status.SourceStatus {
 	if s := r.source.Load(); s != nil {
 		return s.Status()
 	}
-	return source.Status{URL: r.config.URL, Subscriptions: []source.Subscription{}}
+	return status.SourceStatus{URL: r.config.URL, Subscriptions: []status.Subscription{}}
 }
 
 // sourceStatus returns the status of external brokers.

@@ -8,6 +8,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/export"
+	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -49,7 +50,7 @@ func TestRefusedMessages(t *testing.T) {
 	}
 	for _, from := range []int64{0, export.Undrained} {
 		records := int64(0)
-		err := a.outbox.Export(t.Context(), export.Query{Stream: metadata.RefusedStream, From: from}, func(p *export.Piece) error {
+		err := a.outbox.Export(t.Context(), transfer.Query{Stream: metadata.RefusedStream, From: from}, func(p *transfer.Piece) error {
 			records += p.Records
 			return nil
 		})

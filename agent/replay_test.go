@@ -17,12 +17,12 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/drain/preflight"
-	"cistern/bridge/drain/replay"
 	"cistern/bridge/drain/sinktest"
-	"cistern/bridge/export"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
+	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -88,7 +88,7 @@ func TestReplayOnSite(t *testing.T) {
 	}
 
 	got, err := g0.replay(t.Context(), api.ReplayRequest{Since: began.Add(time.Minute), Until: began.Add(4 * time.Minute)})
-	if want := (replay.Progress{Records: 8, Sent: 8}); err != nil || !reflect.DeepEqual(got.Progress, want) {
+	if want := (status.Progress{Records: 8, Sent: 8}); err != nil || !reflect.DeepEqual(got.Progress, want) {
 		t.Fatalf("replay: got %+v, %v; want %+v", got.Progress, err, want)
 	}
 	want, replayed := map[int32][]string{}, map[int32][]string{}
@@ -121,7 +121,7 @@ func TestReplayOnSite(t *testing.T) {
 			interrupt()
 		}
 	})
-	wantProgress := replay.Progress{Records: 16, Backlog: 1, Waiting: got.Waiting, Problems: []string{"gateway g1 has not finished its partitions: the gateway is stopping"}}
+	wantProgress := status.Progress{Records: 16, Backlog: 1, Waiting: got.Waiting, Problems: []string{"gateway g1 has not finished its partitions: the gateway is stopping"}}
 	if err == nil || !reflect.DeepEqual(got.Progress, wantProgress) {
 		t.Errorf("interrupted replay: got %+v, %v; want %+v and an error", got.Progress, err, wantProgress)
 	}
@@ -359,7 +359,7 @@ func TestCopiesReachNoDevice(t *testing.T) {
 		r.Headers = append(slices.Clone(r.Headers), batch.RecordHeader{Key: record.HeaderReplayed})
 		a.append(t, p, r)
 	}
-	chunk := export.Chunk{Export: "x", Partition: p}
+	chunk := transfer.Chunk{Export: "x", Partition: p}
 	chunk.Batches, _ = builder.AppendTo(nil, batch.NoProducer)
 	if result, err := a.status.Transfer.Import(t.Context(), chunk); err != nil || result.Records != 4 {
 		t.Fatalf("import: got %+v, %v; want 4 records", result, err)

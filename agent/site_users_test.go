@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/await"
 	"cistern/segstore/table"
@@ -22,17 +23,17 @@ func TestUsersNeedSignature(t *testing.T) {
 	a, stop := g.start()
 	defer stop()
 	u := a.userStore
-	rows := a.tables.all[slices.IndexFunc(a.tables.all, func(t *table.Table) bool { return t.Name() == users.Table })]
+	rows := a.tables.all[slices.IndexFunc(a.tables.all, func(t *table.Table) bool { return t.Name() == userlist.Table })]
 	hash, err := users.Hash("secret", true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	seal := func(name string, revision uint64, value string) string {
-		return string(anna.Seal(operator.Row{Table: users.Table, Site: "plant-7", Key: name, Revision: revision, Value: []byte(value)}))
+		return string(anna.Seal(operator.Row{Table: userlist.Table, Site: "plant-7", Key: name, Revision: revision, Value: []byte(value)}))
 	}
 	first, removed := seal("press-7", 1, hash), seal("press-8", 2, "")
 	for _, order := range [][2]string{{"press-7", first}, {"press-7", seal("press-7", 2, hash)}, {"press-8", seal("press-8", 1, hash)}, {"press-8", removed}} {
-		if err := u.Put(await.Context(t), users.Change{Name: order[0], Value: order[1]}); err != nil {
+		if err := u.Put(await.Context(t), userlist.Change{Name: order[0], Value: order[1]}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -40,7 +41,7 @@ func TestUsersNeedSignature(t *testing.T) {
 		{"thief", hash}, {"imported", "file:" + hash}, {"press-8", "file:" + hash},
 		{"press-7", hash}, {"press-7", first}, {"press-8", seal("press-8", 1, hash)}, {"press-9", seal("press-7", 3, hash)},
 	} {
-		if err := u.Put(await.Context(t), users.Change{Name: row[0], Value: row[1]}); err == nil {
+		if err := u.Put(await.Context(t), userlist.Change{Name: row[0], Value: row[1]}); err == nil {
 			t.Errorf("Put accepted %q for %s", row[1], row[0])
 		}
 		if err := rows.Put(await.Context(t), row[0], []byte(row[1])); err != nil { // as a changed gateway could do

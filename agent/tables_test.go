@@ -10,8 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"cistern/agent/api"
+	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/export"
+	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -45,7 +47,7 @@ func TestUsersStayInSite(t *testing.T) {
 			if hasUser := a.users.Has("press-7"); hasUser != run.hasUser {
 				t.Errorf("run %d, %s: the site has the user: %v, want %v", i, run.change, hasUser, run.hasUser)
 			}
-			if err := a.userStore.Put(await.Context(t), users.Change{Name: "press-7", Value: hash}); err != nil {
+			if err := a.userStore.Put(await.Context(t), userlist.Change{Name: "press-7", Value: hash}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -85,9 +87,9 @@ func wantOnSite(t *testing.T, a *Agent, stream string) {
 	if err != nil || seen == 0 {
 		t.Errorf("tail: got %d commands, %v; want 1 or more", seen, err)
 	}
-	for _, q := range []export.Query{{From: export.Undrained}, {From: export.Undrained, Stream: stream}} {
+	for _, q := range []transfer.Query{{From: export.Undrained}, {From: export.Undrained, Stream: stream}} {
 		exported := 0
-		err := a.outbox.Export(t.Context(), q, func(p *export.Piece) error {
+		err := a.outbox.Export(t.Context(), q, func(p *transfer.Piece) error {
 			if metadata.Origin(p.Partition.Stream) == stream {
 				exported++
 			}
@@ -120,8 +122,8 @@ func wantNoTable(t *testing.T, a *Agent) {
 		if !metadata.IsTable(name) {
 			continue
 		}
-		for _, q := range []export.Query{{}, {Stream: name}, {Stream: metadata.Origin(name)}} {
-			_ = a.outbox.Export(context.Background(), q, func(p *export.Piece) error {
+		for _, q := range []transfer.Query{{}, {Stream: name}, {Stream: metadata.Origin(name)}} {
+			_ = a.outbox.Export(context.Background(), q, func(p *transfer.Piece) error {
 				if metadata.IsTable(p.Partition.Stream) {
 					t.Errorf("%s is exported", name)
 				}

@@ -104,7 +104,7 @@ func TestUpgradeChecksTheDrain(t *testing.T) {
 	await.True(t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "the record to be drained")
 	await.NoError(t, c.SendUpdate(ctx, bytes.NewReader(content), int64(len(content)), signature))
 	await.NoError(t, api.InstallUpdate.Send(ctx, c, api.InstallOrder{Version: "1.1"}))
-	await.True(t, func() bool { return a.updates.Last().Result == upgrade.Trying }, "the installer to begin")
+	await.True(t, func() bool { return a.updates.Last().Result == api.UpgradeTrying }, "the installer to begin")
 	stop()
 
 	for _, run := range [][2]string{{"missing.{stream}", "the drain of mqtt/0 is stopped"}, {"{stream}", ""}} { // like a broken version, and a good one

@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/await"
 )
@@ -22,7 +23,7 @@ type passwordFile struct {
 }
 
 func newPasswordFile(t *testing.T) *passwordFile {
-	return &passwordFile{t, filepath.Join(t.TempDir(), "users"), map[string]string{"": "", users.Removed: users.Removed}}
+	return &passwordFile{t, filepath.Join(t.TempDir(), "users"), map[string]string{"": "", userlist.Removed: userlist.Removed}}
 }
 
 func (f *passwordFile) hash(password string) string {
@@ -69,7 +70,7 @@ func TestPasswordFileIsAnInput(t *testing.T) {
 	a, stop := g.start()
 	f.await(a, "changed=1", "removed=1", "edited=1", "deleted=1", "never=")
 	await.NoError(t, a.userStore.Put(await.Context(t),
-		users.Change{Name: "changed", Value: f.hash("2")}, users.Change{Name: "removed", Value: users.Removed}, users.Change{Name: "added", Value: f.hash("2")}))
+		userlist.Change{Name: "changed", Value: f.hash("2")}, userlist.Change{Name: "removed", Value: userlist.Removed}, userlist.Change{Name: "added", Value: f.hash("2")}))
 	await.True(t, func() bool {
 		_, err := os.Stat(filepath.Join(g.config.Gateway.Data, "users-imported.json"))
 		return err == nil
@@ -123,7 +124,7 @@ func TestPasswordFilesOfSite(t *testing.T) {
 	}
 	first.await(b, "only-first=1")
 
-	await.NoError(t, b.userStore.Put(await.Context(t), users.Change{Name: "removed", Value: users.Removed}))
+	await.NoError(t, b.userStore.Put(await.Context(t), userlist.Change{Name: "removed", Value: userlist.Removed}))
 	first.write("only-first=2", "removed=1")
 	first.await(b, "only-first=2", "deleted=removed", "removed=removed")
 	second.write("deleted=1", "removed=2", "only-second=1")

@@ -16,6 +16,7 @@ import (
 	"cistern/agent/admin/backup"
 	"cistern/agent/admin/useradmin"
 	"cistern/agent/api"
+	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/human"
 )
@@ -61,7 +62,7 @@ func newBackup() *cobra.Command {
 }
 
 // requireBackup returns an error for a response without a backup.
-func requireBackup(b *backup.Backup, err error) (*backup.Backup, error) {
+func requireBackup(b *api.Backup, err error) (*api.Backup, error) {
 	if err == nil && b == nil {
 		err = errors.New("the gateway has returned no backup")
 	}
@@ -147,7 +148,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	return err
 }
 
-func readBackup(path string) (*backup.Backup, *users.File, error) {
+func readBackup(path string) (*api.Backup, *users.File, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, nil, err
@@ -164,7 +165,7 @@ func readBackup(path string) (*backup.Backup, *users.File, error) {
 func printUserChanges(w io.Writer, hashes map[string]string) {
 	var set, removed []string
 	for _, name := range slices.Sorted(maps.Keys(hashes)) {
-		if hashes[name] == users.Removed {
+		if hashes[name] == userlist.Removed {
 			removed = append(removed, name)
 		} else {
 			set = append(set, name)

@@ -9,6 +9,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/firmware/board"
+	"cistern/firmware/hardware"
 	"cistern/gossip/base/human"
 )
 
@@ -24,9 +25,9 @@ shows the bytes written to a card since boot; ` + "`cistern status`" + ` shows t
 the last day. ` + "`cistern config --all`" + ` prints the keys of [board].
 `
 
-// hardware is the output of --json. Fields may be added, but never renamed.
-type hardware struct {
-	*board.Report
+// boardInfo is the output of --json. Fields may be added, but never renamed.
+type boardInfo struct {
+	*hardware.Report
 	LEDs    []board.NamedLED `json:"leds"`
 	Chips   []board.Chip     `json:"gpio_chips"`
 	Problem string           `json:"gpio_problem,omitempty"`
@@ -39,7 +40,7 @@ func newBoard() *cobra.Command {
 		Long:  boardHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
-			h := &hardware{Report: board.ReadReport("/"), LEDs: board.LEDs("/")}
+			h := &boardInfo{Report: board.ReadReport("/"), LEDs: board.LEDs("/")}
 			var err error
 			if h.Chips, err = board.Chips(); err != nil {
 				h.Problem = err.Error()
@@ -50,7 +51,7 @@ func newBoard() *cobra.Command {
 }
 
 // showHardware prints a line for each disk, LED and GPIO chip.
-func showHardware(b *strings.Builder, p colors, h *hardware) {
+func showHardware(b *strings.Builder, p colors, h *boardInfo) {
 	var t pairs
 	boardLines(&t, &api.Board{Report: *h.Report})
 	for i := range h.Disks {
@@ -101,8 +102,8 @@ func boardLines(t *pairs, b *api.Board) {
 	}
 }
 
-func cardLine(d *board.Disk) string {
-	line := strings.TrimSpace(d.Device+" "+strings.TrimPrefix(d.Kind, board.Other)+" "+human.Printable(d.Name)) + ", " + human.Bytes(d.Bytes)
+func cardLine(d *hardware.Disk) string {
+	line := strings.TrimSpace(d.Device+" "+strings.TrimPrefix(d.Kind, hardware.Other)+" "+human.Printable(d.Name)) + ", " + human.Bytes(d.Bytes)
 	if d.WriteProtected {
 		line += ", write-protected"
 	}

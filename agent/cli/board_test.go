@@ -7,18 +7,19 @@ import (
 
 	"cistern/agent/api"
 	"cistern/firmware/board"
+	"cistern/firmware/hardware"
 )
 
 func TestBoardLines(t *testing.T) {
-	disk := board.Disk{Device: "mmcblk0", Kind: board.EMMC, Name: "BJTD4R", Bytes: 32 << 30, CID: "15", LifeA: 20, LifeB: 10, BytesWritten: 1 << 30}
+	disk := hardware.Disk{Device: "mmcblk0", Kind: hardware.EMMC, Name: "BJTD4R", Bytes: 32 << 30, CID: "15", LifeA: 20, LifeB: 10, BytesWritten: 1 << 30}
 	counted := disk
-	counted.WrittenTotal, counted.Recent = 9<<30, &board.Written{Seconds: 25 * 3600, Bytes: 5 << 30, Journal: 4 << 30}
-	protected := board.Disk{Device: "sda", Kind: board.Other, WriteProtected: true}
-	boardWith := func(device string, disks ...board.Disk) *api.Board {
-		return &api.Board{Report: board.Report{Disks: disks}, DataOn: device}
+	counted.WrittenTotal, counted.Recent = 9<<30, &hardware.Written{Seconds: 25 * 3600, Bytes: 5 << 30, Journal: 4 << 30}
+	protected := hardware.Disk{Device: "sda", Kind: hardware.Other, WriteProtected: true}
+	boardWith := func(device string, disks ...hardware.Disk) *api.Board {
+		return &api.Board{Report: hardware.Report{Disks: disks}, DataOn: device}
 	}
 	all := boardWith("mmcblk0", protected, disk)
-	all.Model, all.Temperatures, all.Supply = "Raspberry Pi CM4", []board.Temperature{{Celsius: 48.2}, {Celsius: 51}}, &board.Supply{UnderVoltage: true}
+	all.Model, all.Temperatures, all.Supply = "Raspberry Pi CM4", []hardware.Temperature{{Celsius: 48.2}, {Celsius: 51}}, &hardware.Supply{UnderVoltage: true}
 	all.PowerFail = &api.PowerFail{At: time.Now().Add(-3 * time.Hour), Clean: true, CleanSeconds: 0.031}
 	for name, test := range map[string]struct {
 		b    *api.Board
@@ -45,8 +46,8 @@ func TestBoardLines(t *testing.T) {
 }
 
 func TestHardwareOutput(t *testing.T) {
-	h := hardware{
-		Report: &board.Report{Model: "Raspberry Pi CM4", Disks: []board.Disk{{Device: "mmcblk0", Kind: board.SD, Bytes: 1 << 30}}},
+	h := boardInfo{
+		Report: &hardware.Report{Model: "Raspberry Pi CM4", Disks: []hardware.Disk{{Device: "mmcblk0", Kind: hardware.SD, Bytes: 1 << 30}}},
 		LEDs:   []board.NamedLED{{Name: "ACT", Trigger: "mmc0"}, {Name: "PWR"}}, Chips: []board.Chip{{Device: "gpiochip0", Label: "pinctrl-bcm2711", Lines: 58}},
 		Problem: "open /dev/gpiochip1: permission denied",
 	}

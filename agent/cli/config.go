@@ -7,7 +7,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 )
 
 const configHelp = `Config prints a sample configuration: the 20 keys that a usual site needs, each
@@ -65,7 +65,7 @@ func newConfigCancel() *cobra.Command {
 		if site.Proposed == nil || site.Cancelled.Revision == site.Proposed.Revision {
 			return errors.New("no change is on trial")
 		}
-		if err := api.CancelSettings.Send(c.Context(), client, siteconfig.Cancellation{Revision: site.Proposed.Revision}); err != nil {
+		if err := api.CancelSettings.Send(c.Context(), client, configdata.Cancellation{Revision: site.Proposed.Revision}); err != nil {
 			return err
 		}
 		return printf(c, "revision %d is cancelled: the gateways return to their former settings\n", site.Proposed.Revision)

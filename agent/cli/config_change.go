@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/rollout/configpush"
 	"cistern/bridge/auth/operator"
@@ -36,7 +37,7 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 	}
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if centre.isSet {
-			o := &siteconfig.Order{Change: siteconfig.Change{Trial: flags.within, Force: flags.force}}
+			o := &siteconfig.Order{Change: configdata.Change{Trial: flags.within, Force: flags.force}}
 			if err := cmd.changeBlind(o, args); err != nil {
 				return err
 			}
@@ -82,7 +83,7 @@ type rolloutFlags struct {
 
 func (f *rolloutFlags) add(c *cobra.Command) {
 	f.addClientFlags(c)
-	c.Flags().DurationVar(&f.within, "within", siteconfig.TrialDefault, "the longest `TIME` of the trial")
+	c.Flags().DurationVar(&f.within, "within", configdata.TrialDefault, "the longest `TIME` of the trial")
 	c.Flags().BoolVar(&f.force, "force", false, "commit without the health check")
 	withYes(c)
 }
@@ -163,7 +164,7 @@ func paintDiff(diff string, p colors) string {
 
 // confirmForeign asks for a confirmation if the site's settings lack a signature of this operator, since a change signs all of
 // them. A stolen gateway may have sent false ones.
-func confirmForeign(c *cobra.Command, now *siteconfig.Document, key *operator.Key) error {
+func confirmForeign(c *cobra.Command, now *configdata.Document, key *operator.Key) error {
 	if !configpush.NeedsReview(now, key) {
 		return nil
 	}

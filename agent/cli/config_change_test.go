@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config/configdata"
-	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
 )
@@ -19,7 +18,7 @@ func TestConfirmForeign(t *testing.T) {
 	await.NoError(t, err)
 	other, err := operator.Generate("ben")
 	await.NoError(t, err)
-	if err := confirmForeign(&cobra.Command{}, new(siteconfig.Document), own); err != nil {
+	if err := confirmForeign(&cobra.Command{}, new(configdata.Document), own); err != nil {
 		t.Errorf("no settings yet: %v", err)
 	}
 	for name, test := range map[string]struct {
@@ -36,8 +35,8 @@ func TestConfirmForeign(t *testing.T) {
 		"other operator, no":     {other, own, 3, "\n", true, true},
 		"no signature":           {nil, own, 3, "no\n", true, true},
 	} {
-		d := &siteconfig.Document{Revision: test.revision, Text: "[uplink.kafka]\nbrokers = ['thief\x1b[2K']\n",
-			Files: map[string]siteconfig.File{"users": configdata.NewFile([]byte("evil"))}}
+		d := &configdata.Document{Revision: test.revision, Text: "[uplink.kafka]\nbrokers = ['thief\x1b[2K']\n",
+			Files: map[string]configdata.File{"users": configdata.NewFile([]byte("evil"))}}
 		if test.signer != nil {
 			d.Sign(test.signer)
 		}

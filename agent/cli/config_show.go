@@ -13,7 +13,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 	"cistern/agent/rollout/configpush"
 	"cistern/gossip/base/human"
 )
@@ -69,7 +69,7 @@ func newConfigShow() *cobra.Command {
 
 // shownConfig is the output of config show.
 type shownConfig struct {
-	*siteconfig.Site                 // nil if the gateway does not run
+	*configdata.Site                 // nil if the gateway does not run
 	Options          []config.Option `json:"options,omitempty"`
 
 	layers config.Layers
@@ -89,7 +89,7 @@ func readShownConfig(ctx context.Context, gateway *gatewayFlags, of string) (*sh
 		return nil, err
 	}
 	site, _ := api.GetSettings.Send(ctx, client) // a gateway that waits for its site has none
-	return &shownConfig{Site: cmp.Or(site, new(siteconfig.Site)), layers: layers}, nil
+	return &shownConfig{Site: cmp.Or(site, new(configdata.Site)), layers: layers}, nil
 }
 
 func originOf(o config.Option) string {
@@ -116,7 +116,7 @@ func (s *shownConfig) writeHeader(b *strings.Builder) {
 		fmt.Fprintf(b, "# revision %d of the site config\n", revision)
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
-		if r := s.Reports[name]; r.Revision != revision || r.Phase != siteconfig.Running {
+		if r := s.Reports[name]; r.Revision != revision || r.Phase != configdata.Running {
 			fmt.Fprintf(b, "# %s %s\n", human.Printable(name), configpush.DescribeReport(r))
 		}
 	}
@@ -134,7 +134,7 @@ func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 }
 
 // describeOutcome returns the state of a change through the centre.
-func describeOutcome(o siteconfig.Outcome) string {
+func describeOutcome(o configdata.Outcome) string {
 	text := fmt.Sprintf("revision %d is %s", o.Revision, human.Printable(o.State))
 	if o.Reason != "" {
 		text += ": " + human.Printable(human.OneLine(o.Reason))

@@ -12,7 +12,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/drain"
-	"cistern/bridge/drain/pace"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 )
@@ -126,7 +126,7 @@ func (v *drainView) show(w io.Writer, d *api.Document, screen bool) error {
 type drainJSON struct {
 	Time        time.Time        `json:"time"`
 	Gateway     string           `json:"gateway"`
-	Uplink      drain.Uplink     `json:"uplink"`
+	Uplink      status.Uplink    `json:"uplink"`
 	Left        int64            `json:"records_left"`
 	LeftBytes   int64            `json:"bytes_left"`
 	Rate        float64          `json:"records_per_second"`
@@ -138,15 +138,15 @@ type drainJSON struct {
 // drainPartition has the fields of `cistern partitions --json`, and older names for some of them.
 type drainPartition struct {
 	partitionJSON
-	Here          bool               `json:"here"` // this gateway drains it
-	State         string             `json:"state,omitempty"`
-	Reason        string             `json:"reason,omitempty"`
-	Left          int64              `json:"records_left"`
-	LeftBytes     int64              `json:"bytes_left"`
-	OldestSeconds float64            `json:"oldest_seconds"`
-	SecondsLeft   *float64           `json:"seconds_left,omitempty"`
-	Paused        bool               `json:"paused,omitempty"`
-	Flows         []drain.FlowStatus `json:"flows,omitempty"`
+	Here          bool                `json:"here"` // this gateway drains it
+	State         string              `json:"state,omitempty"`
+	Reason        string              `json:"reason,omitempty"`
+	Left          int64               `json:"records_left"`
+	LeftBytes     int64               `json:"bytes_left"`
+	OldestSeconds float64             `json:"oldest_seconds"`
+	SecondsLeft   *float64            `json:"seconds_left,omitempty"`
+	Paused        bool                `json:"paused,omitempty"`
+	Flows         []status.FlowStatus `json:"flows,omitempty"`
 }
 
 func newDrainJSON(d *api.Document) *drainJSON {
@@ -311,7 +311,7 @@ func drainNote(_ *api.Document, r *partitionJSON) string {
 	return strings.Join(notes, "; ")
 }
 
-func modeLine(u *drain.Uplink) string {
+func modeLine(u *status.Uplink) string {
 	line := u.Kind
 	if u.Mode != "" {
 		line += ", " + u.Mode
@@ -323,7 +323,7 @@ func modeLine(u *drain.Uplink) string {
 }
 
 // pacingLine returns the limits of the uplink: schedule, rate and daily volume.
-func pacingLine(p *pace.Status, now time.Time) string {
+func pacingLine(p *status.Pacing, now time.Time) string {
 	var parts []string
 	if !p.Open {
 		closed := "closed"

@@ -14,7 +14,7 @@ import (
 
 	"cistern/agent/admin"
 	"cistern/agent/api"
-	"cistern/bridge/drain/replay"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 )
 
@@ -47,14 +47,14 @@ func TestParseTime(t *testing.T) {
 // The command succeeds only if the gateway reports the end of a replay without a problem.
 func TestReplayResult(t *testing.T) {
 	for name, c := range map[string]struct {
-		progress replay.Progress
+		progress status.Progress
 		err      error
 		complete bool
 		output   string
 	}{
-		"complete":    {replay.Progress{Records: 5, Sent: 5, Backlog: 2}, nil, true, "replayed 5 records, with the header cistern.replayed=id\nleft to the drain: 2 records"},
-		"rejected":    {replay.Progress{Records: 5, Sent: 4, Problems: []string{"too large"}}, nil, false, "failed: too large"},
-		"ended early": {replay.Progress{Records: 5, Sent: 4}, errors.New("stopping"), false, "replayed 4 of 5 records"},
+		"complete":    {status.Progress{Records: 5, Sent: 5, Backlog: 2}, nil, true, "replayed 5 records, with the header cistern.replayed=id\nleft to the drain: 2 records"},
+		"rejected":    {status.Progress{Records: 5, Sent: 4, Problems: []string{"too large"}}, nil, false, "failed: too large"},
+		"ended early": {status.Progress{Records: 5, Sent: 4}, errors.New("stopping"), false, "replayed 4 of 5 records"},
 	} {
 		server := &admin.Server{Socket: filepath.Join(t.TempDir(), "s")}
 		server.Replay = func(_ context.Context, _ api.ReplayRequest, report func(api.ReplayProgress)) error {
@@ -78,7 +78,7 @@ func TestReplayResult(t *testing.T) {
 }
 
 func TestReplayMeter(t *testing.T) {
-	reports := []replay.Progress{
+	reports := []status.Progress{
 		{Records: 10, Searching: true},
 		{Records: 400, Waiting: "the uplink is down"},
 		{Records: 400, Waiting: "the uplink is down"},

@@ -12,19 +12,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/api"
-	"cistern/bridge/drain"
-	"cistern/bridge/drain/pace"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 )
 
 // draining returns the status of a gateway that drains one of two partitions. Gateway b leads the
 // other, and gateway c drains it.
 func draining() *api.Document {
-	here := drain.PartitionStatus{State: drain.StateDraining, Throughput: drain.Throughput{RecordsPerSecond: 100, BytesPerSecond: 10_000}}
-	d := &api.Document{Site: &api.Site{}, Uplink: drain.Uplink{State: drain.UplinkUp, Throughput: here.Throughput},
+	here := status.PartitionStatus{State: status.StateDraining, Throughput: status.Throughput{RecordsPerSecond: 100, BytesPerSecond: 10_000}}
+	d := &api.Document{Site: &api.Site{}, Uplink: status.Uplink{State: status.UplinkUp, Throughput: here.Throughput},
 		Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{
 			{PartitionStatus: here, Replication: api.Replication{Role: api.RoleLeader, Leader: "a"}, Backlog: api.Backlog{Records: 9900, Bytes: 990_000, OldestSeconds: 90}},
-			{Partition: 1, PartitionStatus: drain.PartitionStatus{Cursor: -1}, Replication: api.Replication{Role: api.RoleFollower, Leader: "b", Drainer: "c"}, Backlog: api.Backlog{Records: 7}},
+			{Partition: 1, PartitionStatus: status.PartitionStatus{Cursor: -1}, Replication: api.Replication{Role: api.RoleFollower, Leader: "b", Drainer: "c"}, Backlog: api.Backlog{Records: 7}},
 		}}}}
 	d.Complete()
 	return d
@@ -61,15 +60,15 @@ func TestDrainOutput(t *testing.T) {
 func TestTimeLeft(t *testing.T) {
 	d := draining()
 	p := &d.Streams[0].Partitions[0]
-	p.State = drain.StatePaused
+	p.State = status.StatePaused
 	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
 		t.Errorf("paused drain, with the mean rate of the last seconds: got %q, want %q", got, want)
 	}
-	p.State, p.Behind = drain.StateDraining, &drain.Behind{}
+	p.State, p.Behind = status.StateDraining, &status.Behind{}
 	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
 		t.Errorf("growing backlog: got %q, want %q", got, want)
 	}
-	p.Behind, d.Uplink.Throughput = nil, drain.Throughput{}
+	p.Behind, d.Uplink.Throughput = nil, status.Throughput{}
 	if got, want := drainBacklogLine(d), "9,900 records, 967K; 0 records/s"; got != want {
 		t.Errorf("stalled drain: got %q, want %q", got, want)
 	}
@@ -88,7 +87,7 @@ func TestTimeLeft(t *testing.T) {
 
 func TestPacingLine(t *testing.T) {
 	now := time.Date(2026, 5, 4, 12, 0, 0, 0, time.Local)
-	for want, p := range map[string]pace.Status{
+	for want, p := range map[string]status.Pacing{
 		"none":                                 {Open: true},
 		"at most 1.0K/s":                       {Open: true, BytesPerSecond: 1024},
 		"1.0K of 2.0K today":                   {Open: true, DailyBytes: 2048, BytesToday: 1024},

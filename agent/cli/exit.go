@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore"
@@ -72,7 +73,7 @@ func printError(w io.Writer, err error) int {
 
 // classify returns the exit code of an error, and a hint if it is a known one.
 func classify(err error) *exitError {
-	var wrong config.Errors
+	var wrong configdata.Errors
 	var obstacle *config.StartError
 	var format *segstore.FormatError
 	switch {

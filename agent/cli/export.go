@@ -10,6 +10,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
 	"cistern/bridge/export"
+	"cistern/bridge/transfer"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
@@ -47,7 +48,7 @@ type exportFlags struct {
 	gateway  gatewayFlags
 	out      string
 	from, to string
-	query    export.Query
+	query    transfer.Query
 }
 
 func newExport() *cobra.Command {

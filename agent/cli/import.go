@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/host/privdrop"
 	"cistern/bridge/export"
+	"cistern/bridge/transfer"
 	"cistern/gossip/base/human"
 )
 
@@ -85,8 +86,8 @@ func readExport(dir string, force bool) (*export.Manifest, error) {
 func importInto(c *cobra.Command, dir string, m *export.Manifest, to export.Importer) error {
 	_, bytes := m.Size()
 	show := byteMeter(c, "imported of "+human.Bytes(bytes))
-	var done export.ImportResult
-	err := export.Import(c.Context(), dir, m, to, func(t export.ImportResult) {
+	var done transfer.ImportResult
+	err := export.Import(c.Context(), dir, m, to, func(t transfer.ImportResult) {
 		show(t.Bytes)
 		done.Records += t.Records
 		done.Before += t.Before

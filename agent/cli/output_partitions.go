@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"cistern/agent/api"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -145,7 +145,7 @@ func lagCell(p *partitionJSON) string {
 // unreportedReason returns the reason of a partition's state, or "" if a warning has it already.
 func unreportedReason(d *api.Document, p *partitionJSON) string {
 	hasReason := func(a api.ActiveWarning) bool {
-		return strings.Contains(a.Detail, p.Reason) || a.Code == api.UplinkDown && p.State == drain.StateConnecting
+		return strings.Contains(a.Detail, p.Reason) || a.Code == api.UplinkDown && p.State == status.StateConnecting
 	}
 	if slices.ContainsFunc(d.Health, hasReason) {
 		return ""

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"cistern/agent/api"
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 	"cistern/agent/fleet"
 	"cistern/gossip/base/human"
 )
@@ -123,7 +123,7 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 }
 
 // latestChanges returns the changes through the centre from the latest report of a site.
-func latestChanges(gateways []fleet.Gateway) []siteconfig.Outcome {
+func latestChanges(gateways []fleet.Gateway) []configdata.Outcome {
 	var latest *fleet.Gateway
 	for i, g := range gateways {
 		if g.Report != nil && (latest == nil || g.SeenSeconds < latest.SeenSeconds) {

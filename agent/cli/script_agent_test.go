@@ -17,8 +17,8 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/health"
 	"cistern/bridge/auth/operator"
-	"cistern/bridge/export"
-	"cistern/bridge/mqtt"
+	"cistern/bridge/status"
+	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 )
 
@@ -69,7 +69,7 @@ func (s *script) startFake(file string) error {
 // emptyTransfer has no records to export.
 type emptyTransfer struct{ admin.RecordTransfer }
 
-func (emptyTransfer) Export(context.Context, export.Query, func(*export.Piece) error) error {
+func (emptyTransfer) Export(context.Context, transfer.Query, func(*transfer.Piece) error) error {
 	return nil
 }
 
@@ -118,7 +118,7 @@ func (f *fakeAgent) Status() *api.Document {
 
 // Devices implements admin.Gatherer.
 func (f *fakeAgent) Devices(filter string) *api.DeviceList {
-	all := []mqtt.Device{
+	all := []status.Device{
 		{Client: "press-7", User: "hall-1", Address: "10.0.0.17", Connected: true, Seen: time.Now().Add(-12 * time.Second), Messages: 48211, QoS: []int{0, 1}, Rate: 2.5},
 		{Client: "valve-3", Seen: time.Now().Add(-26 * time.Hour)},
 		{Client: "meter", Address: "10.0.0.18", Connected: true, Seen: time.Now()},

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/rollout/configpush"
 	"cistern/agent/uplink/sender"
@@ -45,8 +46,8 @@ func (t *throughCentre) checkFlags(c *cobra.Command) error {
 
 // send sends an order, and waits until the site has taken it on trial.
 func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *siteconfig.Order) error {
-	if o.Trial < siteconfig.TrialMin || o.Trial > siteconfig.TrialMax {
-		return usageError("", "--within is %s; allowed are %s to %s", o.Trial, siteconfig.TrialMin, human.Age(siteconfig.TrialMax))
+	if o.Trial < configdata.TrialMin || o.Trial > configdata.TrialMax {
+		return usageError("", "--within is %s; allowed are %s to %s", o.Trial, configdata.TrialMin, human.Age(configdata.TrialMax))
 	}
 	cfg, err := (&centreFlags{config: gateway.config}).load(t.desk.site)
 	if errors.Is(err, errNoCentre) {
@@ -98,9 +99,9 @@ func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *sender.Sender, cfg
 		return &exitError{err, whereResultIs(cfg), exitWaiting}
 	}
 	switch line := site + ": " + describeOutcome(outcome); outcome.State {
-	case siteconfig.OnTrial:
+	case configdata.OnTrial:
 		return printf(c, "%s\n%s\n", line, whereResultIs(cfg))
-	case siteconfig.Kept: // a restart has delayed the answer
+	case configdata.Kept: // a restart has delayed the answer
 		return printf(c, "%s\n", line)
 	default:
 		return &exitError{errors.New(line), "", exitRefused}

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/agent/site/setup"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
@@ -106,7 +107,7 @@ func (i *siteInit) check(c *cobra.Command) error {
 		return usageError("`cistern operator` prints it; put it in quotes", "--operator: %w", err)
 	}
 	_, err := config.Parse("", fmt.Appendf(nil, "gateway.site = %q\nsite.key_file = 'k'\nsite.bootstrap_expect = %d", cmp.Or(i.Name, "default"), i.Gateways))
-	if wrong, ok := errors.AsType[config.Errors](err); ok {
+	if wrong, ok := errors.AsType[configdata.Errors](err); ok {
 		flag := map[string]string{"gateway.site": "--site", "site.bootstrap_expect": "--gateways"}[wrong[0].Key]
 		return usageError(wrong[0].Hint, "%s: %s", cmp.Or(flag, "--site"), wrong[0].Problem)
 	}

@@ -5,12 +5,12 @@ import (
 	"testing"
 
 	"cistern/agent/api"
-	"cistern/bridge/mqtt/source"
+	"cistern/bridge/status"
 )
 
 func TestSourceLineExplainsRejectedMessage(t *testing.T) {
 	const why = `message on topic "a/big": too large`
-	s := api.Source{SourceStatus: source.Status{Connected: true, Rejected: 1, LastRejected: why}}
+	s := api.Source{SourceStatus: status.SourceStatus{Connected: true, Rejected: 1, LastRejected: why}}
 	if line := sourceLine(&s, "g"); !strings.Contains(line, why) {
 		t.Errorf("got %q, want it to contain %q", line, why)
 	}

@@ -11,8 +11,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/fleet"
-	"cistern/bridge/downlink"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 )
 
@@ -197,8 +196,8 @@ func orphanedLine(d *api.Document) string {
 	return strings.Join(all, ", ") + ", from before a change of site or an election; drained first"
 }
 
-func uplinkLine(u *drain.Uplink) string {
-	if u.State == drain.UplinkNone {
+func uplinkLine(u *status.Uplink) string {
+	if u.State == status.UplinkNone {
 		return "none configured"
 	}
 	line := u.State
@@ -209,7 +208,7 @@ func uplinkLine(u *drain.Uplink) string {
 	if u.Repeated > 0 {
 		line += fmt.Sprintf("; up to %s sent twice, %s out of order", human.Count(u.Repeated), human.Count(u.Reordered))
 	}
-	if u.LastError != "" && u.State != drain.UplinkDown { // if it is down, a warning has the error
+	if u.LastError != "" && u.State != status.UplinkDown { // if it is down, a warning has the error
 		line += "; " + human.Printable(u.LastError)
 	}
 	return line
@@ -254,7 +253,7 @@ func mqttLine(m *api.MQTT) string {
 		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Confirmed), human.Count(m.Refused))
 }
 
-func commandsLine(s *downlink.Status) string {
+func commandsLine(s *status.Downlink) string {
 	line := fmt.Sprintf("%s pending; %s delivered, %s expired, %s rejected, %s unknown",
 		human.Count(s.Pending), human.Count(s.Delivered), human.Count(s.Expired), human.Count(s.Rejected), human.Count(s.Unknown))
 	switch {

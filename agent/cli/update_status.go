@@ -9,7 +9,6 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/rollout/rolling"
-	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/human"
 )
 
@@ -33,7 +32,7 @@ func showUpdateState(b *strings.Builder, p colors, s *api.UpdateState) {
 	last := "none"
 	switch u := s.Last; u.Result {
 	case "":
-	case upgrade.Trying:
+	case api.UpgradeTrying:
 		last = "version " + u.Version + ": on trial; " + rolling.DescribeHealth(s)
 	default:
 		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"

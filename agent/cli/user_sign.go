@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/bridge/auth/users"
+	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/human"
 )
 
@@ -38,7 +38,7 @@ func newUserSign() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			signed, ignored, err := store.Sign(c.Context(), names, func(unsigned []users.Entry) error { return confirmUsers(c, store.Site, unsigned) })
+			signed, ignored, err := store.Sign(c.Context(), names, func(unsigned []userlist.Entry) error { return confirmUsers(c, store.Site, unsigned) })
 			if err != nil {
 				return flags.remote.explainUsers(err)
 			}
@@ -53,7 +53,7 @@ func newUserSign() *cobra.Command {
 }
 
 // confirmUsers shows users and asks whether to sign them. A stolen gateway may have added its own.
-func confirmUsers(c *cobra.Command, site string, unsigned []users.Entry) error {
+func confirmUsers(c *cobra.Command, site string, unsigned []userlist.Entry) error {
 	w := c.ErrOrStderr()
 	fmt.Fprintf(w, "These users of site %s lack your signature:\n", human.Printable(site))
 	for _, e := range unsigned {

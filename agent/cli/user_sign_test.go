@@ -13,21 +13,21 @@ import (
 	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/operator"
-	"cistern/bridge/auth/users"
+	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/await"
 )
 
 // falseGateway returns invented users and settings, and keeps the users that an operator signs.
 type falseGateway struct {
-	users []users.Entry
+	users []userlist.Entry
 	got   map[string]string
 }
 
-func (g *falseGateway) Users(context.Context) (*users.List, error) {
-	sorted := slices.SortedFunc(slices.Values(g.users), func(a, b users.Entry) int { return strings.Compare(a.Name, b.Name) })
-	return &users.List{Site: "plant-7", NeedsSignature: true, Users: sorted}, nil
+func (g *falseGateway) Users(context.Context) (*userlist.List, error) {
+	sorted := slices.SortedFunc(slices.Values(g.users), func(a, b userlist.Entry) int { return strings.Compare(a.Name, b.Name) })
+	return &userlist.List{Site: "plant-7", NeedsSignature: true, Users: sorted}, nil
 }
 
 func (g *falseGateway) PutUsers(_ context.Context, changes api.UserChanges) error {
@@ -37,8 +37,8 @@ func (g *falseGateway) PutUsers(_ context.Context, changes api.UserChanges) erro
 	return nil
 }
 
-func (*falseGateway) Settings(context.Context) (*siteconfig.Site, error) {
-	return &siteconfig.Site{Proposed: &siteconfig.Document{Revision: math.MaxInt64 - 1}}, nil
+func (*falseGateway) Settings(context.Context) (*configdata.Site, error) {
+	return &configdata.Site{Proposed: &configdata.Document{Revision: math.MaxInt64 - 1}}, nil
 }
 
 // TestSignForFalseGateway: an operator signs only users that he has confirmed or named, and none that have his signature
@@ -51,38 +51,38 @@ func TestSignForFalseGateway(t *testing.T) {
 	await.NoError(t, err)
 	keyFile, socket := filepath.Join(dir, "anna.key"), filepath.Join(dir, "cistern.sock")
 	await.NoError(t, anna.Save(keyFile))
-	user := func(k *operator.Key, name, hash string, revision uint64) users.Entry {
-		row := operator.Row{Table: users.Table, Site: "plant-7", Key: name, Value: []byte(hash), Revision: revision}
-		return users.Entry{Name: name, Hash: hash, Row: string(k.Seal(row)), Revision: revision}
+	user := func(k *operator.Key, name, hash string, revision uint64) userlist.Entry {
+		row := operator.Row{Table: userlist.Table, Site: "plant-7", Key: name, Value: []byte(hash), Revision: revision}
+		return userlist.Entry{Name: name, Hash: hash, Row: string(k.Seal(row)), Revision: revision}
 	}
 	gateway := &falseGateway{}
 	server := &admin.Server{Socket: socket, Gatherer: &fakeAgent{doc: &api.Document{}}}
 	api.GetUsers.Handle(server, gateway.Users)
-	api.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*users.List, error) { return gateway.Users(ctx) })
+	api.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*userlist.List, error) { return gateway.Users(ctx) })
 	api.PutUsers.Handle(server, gateway.PutUsers)
 	api.GetSettings.Handle(server, gateway.Settings)
 	server.Layers = func() config.Layers { return config.Layers{} }
 	serve(t, server)
 
 	own, other := user(anna, "press-1", "old", 1), user(ben, "press-2", "x", 7)
-	added := users.Entry{Name: "thief\x1b[2K", Hash: "hash"}
-	ignored := users.Entry{Name: "press-9", Hash: "hash", IsIgnored: true}
-	imported := users.Entry{Name: "press-5", Hash: "hash", FollowsFile: true}
+	added := userlist.Entry{Name: "thief\x1b[2K", Hash: "hash"}
+	ignored := userlist.Entry{Name: "press-9", Hash: "hash", IsIgnored: true}
+	imported := userlist.Entry{Name: "press-5", Hash: "hash", FollowsFile: true}
 	last := user(ben, "press-3", "x", math.MaxUint64-1)
 	for name, test := range map[string]struct {
 		args, answer string
-		users        []users.Entry
+		users        []userlist.Entry
 		want         []string // names that are signed
 		stderr       string
 	}{
-		"own signature":    {"user sign", "", []users.Entry{own}, nil, ""},
-		"not confirmed":    {"user sign", "\n", []users.Entry{own, other, added}, nil, "    press-2\n    thief\\x1b[2K, without any signature\n"},
-		"confirmed":        {"user sign", "sign\n", []users.Entry{own, other, ignored, imported}, []string{"press-2"}, "    press-2\n"},
-		"for scripts":      {"user sign --yes", "", []users.Entry{other}, []string{"press-2"}, "    press-2\n"},
-		"named":            {"user sign press-9", "", []users.Entry{own, other, ignored}, []string{"press-9"}, ""},
-		"missing":          {"user sign press-8", "", []users.Entry{own, other}, nil, `there is no user "press-8"`},
-		"highest revision": {"user sign --yes", "", []users.Entry{last}, nil, "revision 18446744073709551614, which is in the future"},
-		"removal":          {"user remove press-3", "", []users.Entry{last}, nil, "in the future"},
+		"own signature":    {"user sign", "", []userlist.Entry{own}, nil, ""},
+		"not confirmed":    {"user sign", "\n", []userlist.Entry{own, other, added}, nil, "    press-2\n    thief\\x1b[2K, without any signature\n"},
+		"confirmed":        {"user sign", "sign\n", []userlist.Entry{own, other, ignored, imported}, []string{"press-2"}, "    press-2\n"},
+		"for scripts":      {"user sign --yes", "", []userlist.Entry{other}, []string{"press-2"}, "    press-2\n"},
+		"named":            {"user sign press-9", "", []userlist.Entry{own, other, ignored}, []string{"press-9"}, ""},
+		"missing":          {"user sign press-8", "", []userlist.Entry{own, other}, nil, `there is no user "press-8"`},
+		"highest revision": {"user sign --yes", "", []userlist.Entry{last}, nil, "revision 18446744073709551614, which is in the future"},
+		"removal":          {"user remove press-3", "", []userlist.Entry{last}, nil, "in the future"},
 		"settings":         {"config set log.level=warn", "", nil, nil, "revision 9223372036854775807, which is in the future"},
 	} {
 		gateway.users, gateway.got = test.users, map[string]string{}

@@ -16,10 +16,8 @@ import (
 	"cistern/agent/health/digest"
 	"cistern/agent/rollout/rolling"
 	"cistern/bridge/drain"
-	"cistern/bridge/drain/pace"
-	"cistern/bridge/mqtt"
-	"cistern/bridge/mqtt/source"
-	"cistern/firmware/board"
+	"cistern/bridge/status"
+	"cistern/firmware/hardware"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -30,17 +28,17 @@ import (
 func busySite() *api.Document {
 	const offset, days = 12_345_678, 3*24*3600 + 14*3600
 	names := []string{"gateway-1", "gateway-2", "gateway-3", "gateway-4", "gateway-5"}
-	speed := drain.Throughput{Records: offset, Bytes: 7 << 30, RecordsPerSecond: 12_345, BytesPerSecond: 1_234_567}
+	speed := status.Throughput{Records: offset, Bytes: 7 << 30, RecordsPerSecond: 12_345, BytesPerSecond: 1_234_567}
 	ago := time.Now().Add(-days * time.Second)
 	d := &api.Document{
 		Gateway: api.Gateway{Name: names[0], Site: "plant-7", Version: "1.12.3+45.g0123456 (0123456789ab)", Data: "/var/lib/cistern", UptimeSeconds: days},
 		Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 23 << 30, MaxBytes: 25 << 30, BytesWritten: 1 << 40, Commits: offset}, FreeBytes: 3 << 30, DailyWriteBudget: 8 << 30,
 			WriteBudgetWhy: "so that the card mmcblk0 (30G) lasts 8 years", WaitsForBudget: true},
-		Uplink: drain.Uplink{State: drain.UplinkUp, Since: ago, Brokers: []string{"kafka-1.example.com:9092", "kafka-2.example.com:9092"}, Throughput: speed,
+		Uplink: status.Uplink{State: status.UplinkUp, Since: ago, Brokers: []string{"kafka-1.example.com:9092", "kafka-2.example.com:9092"}, Throughput: speed,
 			Kind: "kafka", Mode: "sequence", ModeWhy: "the brokers support idempotent producers",
-			Pacing: &pace.Status{Why: "outside the hours of the schedule", Until: time.Now().Add(time.Hour), Schedule: []string{"02:00-05:00"}, BytesPerSecond: 64 << 10, Ramping: true, DailyBytes: 10 << 20}},
+			Pacing: &status.Pacing{Why: "outside the hours of the schedule", Until: time.Now().Add(time.Hour), Schedule: []string{"02:00-05:00"}, BytesPerSecond: 64 << 10, Ramping: true, DailyBytes: 10 << 20}},
 		MQTT: api.MQTT{Listeners: []api.Listener{{Address: "0.0.0.0:1883"}, {Address: "[::1]:1884"}}, Clients: 2000, Received: offset, Confirmed: offset, Refused: 77},
-		Sources: []api.Source{{Reader: names[1], SourceStatus: source.Status{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
+		Sources: []api.Source{{Reader: names[1], SourceStatus: status.SourceStatus{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
 			Error: "dial tcp 10.0.0.17:1883: connect: no route to host"}}},
 		Site: &api.Site{Name: "plant-7", Formed: true, Quorum: api.Quorum{Term: 7, Voters: names[:3]}},
 	}
@@ -49,16 +47,16 @@ func busySite() *api.Document {
 	}
 	for i, name := range names {
 		d.Site.Members = append(d.Site.Members, api.Member{Name: name, Self: i == 0, ID: metadata.NodeID(i), State: api.MemberSuspect, Since: ago, Fenced: i == 1, Evacuated: i > 0, Voter: true, Leads: 1234, Replicas: 1234,
-			Meta: api.Meta{Address: "10.0.0.11:7611", Zone: "hall-1", Version: d.Gateway.Version, Uplink: drain.UplinkConnecting, FlashFree: 23 << 30}})
+			Meta: api.Meta{Address: "10.0.0.11:7611", Zone: "hall-1", Version: d.Gateway.Version, Uplink: status.UplinkConnecting, FlashFree: 23 << 30}})
 	}
 	mqtt := api.Stream{Name: "mqtt", Backlog: api.Backlog{Records: offset, Bytes: 1 << 30, OldestSeconds: days}, InQuarantine: 3600, Dropped: 3600, Lost: 3600}
 	for i := range 12 {
 		p := api.Partition{InQuarantine: 3600, Partition: int32(i + 5), StartOffset: offset, HighWatermark: 2 * offset, EndOffset: 2 * offset, Dropped: 3600, Lost: 3600, LostUnknown: 1, Backlog: mqtt.Backlog}
-		p.PartitionStatus = drain.PartitionStatus{Cursor: offset, Target: "plant-7.telemetry/12", Throughput: speed,
-			State: []string{drain.StateConnecting, drain.StateStopped, "", "", ""}[i%5], Reason: fmt.Sprintf("broker %d refuses the records: a long reason that does not fit in a table", i/6)}
+		p.PartitionStatus = status.PartitionStatus{Cursor: offset, Target: "plant-7.telemetry/12", Throughput: speed,
+			State: []string{status.StateConnecting, status.StateStopped, "", "", ""}[i%5], Reason: fmt.Sprintf("broker %d refuses the records: a long reason that does not fit in a table", i/6)}
 		p.Replication = api.Replication{Role: []string{api.RoleLeader, api.RoleLeader, api.RoleFollower, "", api.RoleLeader}[i%5], Leader: names[i%5], Drainer: names[i%2],
 			Replicas: names, ISR: names[:i%6], MinInsync: 2, UnderReplicated: true, Unclean: 1, Followers: []api.Follower{{Lag: offset}}}
-		p.Flows = []drain.FlowStatus{{Kind: drain.Backfill, Position: offset, Lag: offset / 2, State: drain.StateDraining}, {Lag: offset / 2, State: drain.StateWaiting}}
+		p.Flows = []status.FlowStatus{{Kind: drain.Backfill, Position: offset, Lag: offset / 2, State: status.StateDraining}, {Lag: offset / 2, State: status.StateWaiting}}
 		p.Skipped, p.Missed, p.Retimed, p.Abandoned = offset, offset, offset, offset
 		mqtt.Partitions = append(mqtt.Partitions, p)
 	}
@@ -94,11 +92,11 @@ func text(show func(*strings.Builder)) func(io.Writer) error {
 
 func TestTablesFitTheScreen(t *testing.T) {
 	d := busySite()
-	disk := board.Disk{Device: "mmcblk0", Kind: board.EMMC, Name: "BJTD4R", Bytes: 32 << 30, BytesWritten: 1 << 40, LifeA: 90, PreEOL: board.PreEOLUrgent, WriteProtected: true}
-	report := board.Report{Model: "Raspberry Pi Compute Module 4 Rev 1.1", Disks: []board.Disk{disk}}
+	disk := hardware.Disk{Device: "mmcblk0", Kind: hardware.EMMC, Name: "BJTD4R", Bytes: 32 << 30, BytesWritten: 1 << 40, LifeA: 90, PreEOL: hardware.PreEOLUrgent, WriteProtected: true}
+	report := hardware.Report{Model: "Raspberry Pi Compute Module 4 Rev 1.1", Disks: []hardware.Disk{disk}}
 	d.Board = &api.Board{Report: report, DataOn: "mmcblk0"}
 	site := fleet.SiteView(d, nil)
-	device := api.Device{Gateway: "a-gateway-with-a-long-name", Device: mqtt.Device{Client: strings.Repeat("x", 36), Address: "192.168.100.100",
+	device := api.Device{Gateway: "a-gateway-with-a-long-name", Device: status.Device{Client: strings.Repeat("x", 36), Address: "192.168.100.100",
 		Connected: true, Seen: time.Now().Add(-23*time.Hour - 30*time.Minute), Rate: 1000, QoS: []int{0, 1, 2}}}
 	for name, show := range map[string]func(io.Writer) error{
 		"devices":    text(func(b *strings.Builder) { showDevices(b, &api.DeviceList{Devices: []api.Device{device}}, false) }),
@@ -107,7 +105,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 		"partitions": text(func(b *strings.Builder) { showReplicas(b, colors{}, d, allPartitions(d), false) }),
 		"drain":      text(func(b *strings.Builder) { showDrain(b, colors{}, d, false) }),
 		"fleet":      text(func(b *strings.Builder) { showFleet(b, colors{}, busyFleet(d), false) }),
-		"board":      text(func(b *strings.Builder) { showHardware(b, colors{}, &hardware{Report: &report}) }),
+		"board":      text(func(b *strings.Builder) { showHardware(b, colors{}, &boardInfo{Report: &report}) }),
 		"check": text(func(b *strings.Builder) {
 			showCheck(b, colors{}, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
 				Partitions: map[string]segstore.PartitionReport{metadata.ParkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})

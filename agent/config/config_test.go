@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/config/configdata"
 	"cistern/bridge/mqtt/source"
 	"cistern/bridge/record"
 	"cistern/gossip/base/await"
@@ -295,7 +296,7 @@ func TestByteOrderMarkIsIgnored(t *testing.T) {
 // Errors about unknown keys come first, since they may be the reason of the others.
 func TestErrorsInOrder(t *testing.T) {
 	_, err := Parse("f", []byte("[log]\nlevel = 1\nformt = 'x'\n[gateway]\nnam = 1"))
-	var all Errors
+	var all configdata.Errors
 	if !errors.As(err, &all) || len(all) != 3 {
 		t.Fatalf("want 3 errors, got %v", err)
 	}

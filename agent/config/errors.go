@@ -14,10 +14,10 @@ func (d *document) err() error {
 	if len(d.errors) == 0 {
 		return nil
 	}
-	order := func(e *Error) string { // "false" is sorted before "true"
+	order := func(e *configdata.Error) string { // "false" is sorted before "true"
 		return fmt.Sprintf("%t %t %9d %9d %s %s", e.Problem != unknownKey, e.File != d.file, e.Line, e.Column, e.Key, e.Problem)
 	}
-	slices.SortFunc(d.errors, func(a, b *Error) int { return strings.Compare(order(a), order(b)) })
+	slices.SortFunc(d.errors, func(a, b *configdata.Error) int { return strings.Compare(order(a), order(b)) })
 	for _, e := range d.errors {
 		if d.settings != "" && cmp.Or(e.File, d.settings) == d.settings { // nobody edits that file
 			e.File, e.Line, e.Column = SiteConfigName, 0, 0
@@ -30,7 +30,7 @@ func (d *document) err() error {
 // table.
 func (d *document) fail(path, hint, problem string, args ...any) {
 	at := d.positionOf(path)
-	d.errors = append(d.errors, &Error{File: at.file, Line: at.line, Column: at.column, Key: path, Problem: fmt.Sprintf(problem, args...), Hint: hint})
+	d.errors = append(d.errors, &configdata.Error{File: at.file, Line: at.line, Column: at.column, Key: path, Problem: fmt.Sprintf(problem, args...), Hint: hint})
 }
 
 // positionOf returns the place of a key, or else that of its table, or else only the name of the first file.
@@ -141,10 +141,3 @@ func distance(a, b string) int {
 	}
 	return row[len(b)]
 }
-
-// These types are declared in package configdata, which clients of the admin API import.
-type (
-	Error  = configdata.Error
-	Errors = configdata.Errors
-	Text   = configdata.Text
-)

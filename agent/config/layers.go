@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/textfile"
 	"cistern/gossip/metadata"
 )
@@ -17,7 +18,7 @@ import (
 // Layers are the inputs from which a gateway has computed its configuration. A command on another machine can repeat that, also
 // with another site config.
 type Layers struct {
-	Local []Text            `json:"local"`          // the file, then the overlay
+	Local []configdata.Text `json:"local"`          // the file, then the overlay
 	Site  string            `json:"site"`           // the TOML text of the site config; "" for none
 	Env   map[string]string `json:"env"`            // the environment variables that they use
 	Data  string            `json:"data,omitempty"` // see Sources.Data
@@ -37,7 +38,7 @@ func (d *document) layers(inputs []input, from Sources) *Layers {
 		if in.file == d.settings {
 			l.Site = string(in.text)
 		} else {
-			l.Local = append(l.Local, Text{Name: in.file, Text: string(in.text)})
+			l.Local = append(l.Local, configdata.Text{Name: in.file, Text: string(in.text)})
 		}
 	}
 	return l
@@ -319,7 +320,7 @@ func quote(s string) string {
 }
 
 // Locate gives the errors that are in the site config their places in a text from which it was made, such as an edited file.
-func (l Layers) Locate(errs Errors, file string, text []byte) {
+func (l Layers) Locate(errs configdata.Errors, file string, text []byte) {
 	values, err := ParseValues(file, text)
 	if err != nil {
 		return
@@ -339,5 +340,7 @@ func (l Layers) Locate(errs Errors, file string, text []byte) {
 			e.File, e.Line, e.Column, e.Key = file, place.line, place.column, path
 		}
 	}
-	slices.SortStableFunc(errs, func(a, b *Error) int { return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line)) })
+	slices.SortStableFunc(errs, func(a, b *configdata.Error) int {
+		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line))
+	})
 }

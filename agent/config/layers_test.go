@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/await"
 )
 
@@ -50,7 +51,7 @@ func TestEnvironmentVariables(t *testing.T) {
 
 func TestOrigins(t *testing.T) {
 	l := Layers{
-		Local: []Text{{Name: "main", Text: "[log]\nlevel = 'warn'\nformat = '${F}'\n[[stream]]\nname = 'a'\nlane = 'bulk'\n[[mqtt.route]]\nfilter = 'old/#'"}, {Name: "overlay", Text: "gateway.name = 'g'"}},
+		Local: []configdata.Text{{Name: "main", Text: "[log]\nlevel = 'warn'\nformat = '${F}'\n[[stream]]\nname = 'a'\nlane = 'bulk'\n[[mqtt.route]]\nfilter = 'old/#'"}, {Name: "overlay", Text: "gateway.name = 'g'"}},
 		Site:  "log.level = 'debug'\nmqtt.route = []\n[[stream]]\nname = 'a'\nretention = '1d'", Env: map[string]string{"F": "json"}, Data: "/d",
 	}
 	got := map[string]string{}

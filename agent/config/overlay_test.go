@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
@@ -102,7 +103,7 @@ func TestOverlayErrors(t *testing.T) {
 // The errors of both files are returned together, those of the first file first.
 func TestOverlayErrorsInOrder(t *testing.T) {
 	_, err := readBoth("\n\n[log]\nlevel = 1", "log.format = 1\n[storage]\nmax_bytes = true")
-	var all Errors
+	var all configdata.Errors
 	if !errors.As(err, &all) {
 		t.Fatal(err)
 	}

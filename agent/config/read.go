@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelletier/go-toml/v2"
 
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/textfile"
 )
 
@@ -38,7 +39,7 @@ type document struct {
 	env       map[string]string   // the environment variables that they use
 	isInValue bool                // see readOption
 	ignored   []string            // see Config.Ignored
-	errors    Errors
+	errors    configdata.Errors
 }
 
 // value is the value of an option as it is written, and with its environment variables replaced.
@@ -228,7 +229,7 @@ func (d *document) parse(in *input) (values map[string]any) {
 	if err == nil {
 		return values
 	}
-	e := &Error{File: in.file, Problem: strings.TrimPrefix(err.Error(), "toml: "), Hint: "a line looks like name = \"value\"; `cistern config` prints a sample"}
+	e := &configdata.Error{File: in.file, Problem: strings.TrimPrefix(err.Error(), "toml: "), Hint: "a line looks like name = \"value\"; `cistern config` prints a sample"}
 	if strings.Contains(e.Problem, "already") {
 		e.Hint = "write all keys of a table in one place, each once"
 	}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"unicode/utf8"
+
+	"cistern/agent/config/configdata"
 )
 
 // typographic has the quotes that word processors, chat programs and web pages use instead of plain
@@ -12,7 +14,7 @@ const typographic = "“”„‟«»‘’‚‛′″"
 
 // explainCharacter replaces the problem of a syntax error if its line has a wrong character: a
 // typographic quote, a no-break space, or a byte that is not UTF-8.
-func explainCharacter(e *Error, line string) {
+func explainCharacter(e *configdata.Error, line string) {
 	for i, r := range line {
 		_, size := utf8.DecodeRuneInString(line[i:])
 		hint := "use a plain text editor, not a word processor"

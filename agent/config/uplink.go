@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
@@ -227,7 +228,7 @@ func loadSections(files []string, site, kind string, prefixes ...string) (Config
 	}
 	c.resolve(d)
 	c.validateFiles(d)
-	d.errors = slices.DeleteFunc(d.errors, func(e *Error) bool {
+	d.errors = slices.DeleteFunc(d.errors, func(e *configdata.Error) bool {
 		return e.Key != "" && !slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(e.Key, p) })
 	})
 	if has := c.Uplink.Centre(); len(d.errors) == 0 && (has == CentreNone || kind != CentreNone && has != kind) {

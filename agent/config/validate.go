@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"cistern/agent/admin/basicauth"
+	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/drain/kafkasink"
@@ -73,7 +74,7 @@ func (d *document) hasKeysIn(table string) bool {
 func (d *document) validateRequired(c *Config) {
 	for path, v := range c.values() {
 		table, key := split(path)
-		isWrong := slices.ContainsFunc(d.errors, func(e *Error) bool { return e.Key == path })
+		isWrong := slices.ContainsFunc(d.errors, func(e *configdata.Error) bool { return e.Key == path })
 		if !v.IsZero() || isWrong || !strings.HasSuffix(table, "]") && !d.hasKeysIn(table) {
 			continue
 		}
@@ -354,7 +355,7 @@ func (d *document) validateDownlink(c *Config) {
 		const problem = "needs Kafka as the upstream, since an MQTT broker can't keep commands safely"
 		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/bridges.md`
 		if d.settings != "" && d.at["downlink.topic"].file == d.settings {
-			c.Downlink, c.downlinkError = Downlink{}, &Error{File: SiteConfigName, Key: "downlink.topic", Problem: problem, Hint: hint}
+			c.Downlink, c.downlinkError = Downlink{}, &configdata.Error{File: SiteConfigName, Key: "downlink.topic", Problem: problem, Hint: hint}
 			return
 		}
 		d.fail("downlink.topic", hint, problem)

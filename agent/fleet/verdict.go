@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 )
 
@@ -64,7 +64,7 @@ func (s scope) progress() string {
 		return messagesAre(durability.FewCopies) + " not fully replicated yet."
 	case durability != api.Durability{}:
 		return "Some replicas are not in sync yet."
-	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != drain.UplinkNone }):
+	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != status.UplinkNone }):
 		return "Messages are safe here, but no centre is configured."
 	case b.Records > 0 && b.OldestSeconds >= waitingMin:
 		return messagesAre(b.Records) + " waiting."

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 )
 
 func warnings(codes ...api.Code) (all []api.ActiveWarning) {
@@ -24,7 +24,7 @@ type site []Gateway
 func newTestSite(name string) (s site) {
 	for _, gateway := range []string{"g1", "g2", "g3"} {
 		r := report(name, gateway, 0)
-		r.Uplink, r.Centre, r.Devices = drain.UplinkUp, "kafka", 2
+		r.Uplink, r.Centre, r.Devices = status.UplinkUp, "kafka", 2
 		s = append(s, Gateway{Site: name, Name: gateway, State: Alive, Report: r})
 	}
 	return s
@@ -54,7 +54,7 @@ func (s site) refuse(user string) {
 
 func (s site) cut() {
 	for _, g := range s {
-		g.Report.Uplink = drain.UplinkDown
+		g.Report.Uplink = status.UplinkDown
 	}
 	s.warn(api.UplinkDown, own, 1, 2, 3)
 }
@@ -98,7 +98,7 @@ func TestVerdict(t *testing.T) {
 			"All is well. 3,600 messages are waiting.", "....."},
 		"no centre": {func(s site) {
 			for _, g := range s {
-				g.Report.Uplink = drain.UplinkNone
+				g.Report.Uplink = status.UplinkNone
 			}
 		}, "All is well. Messages are safe here, but no centre is configured.", "...--"},
 		"dead": {site.kill, "g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
@@ -133,7 +133,7 @@ func TestVerdict(t *testing.T) {
 			"g3 is down, and valve-3 is refused. Stored messages are safe.", dead + "warning DEVICES_REFUSED $ cistern user add USER; g3 warning; !.!.."},
 		"uplink": {func(s site) { s.cut(); s.warn(api.DiskNearlyFull, own, 1) },
 			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN +DISK_NEARLY_FULL; ...!!"},
-		"uplink, and only the drainer has noticed": {func(s site) { s[1].Report.Uplink = drain.UplinkDown; s.warn(api.UplinkDown, own, 2) },
+		"uplink, and only the drainer has noticed": {func(s site) { s[1].Report.Uplink = status.UplinkDown; s.warn(api.UplinkDown, own, 2) },
 			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN; ...!!"},
 		"falling behind": {func(s site) { s.warn(api.FallingBehind, own, 2); s.warn(api.DiskNearlyFull, own, 1, 2) },
 			"The backlog keeps growing. Nothing is lost.", "warning FALLING_BEHIND +DISK_NEARLY_FULL; ...!."},
@@ -251,18 +251,18 @@ func TestEmptySeconds(t *testing.T) {
 		}
 		return Gateway{Site: "a", Name: name, State: state, Report: r}
 	}
-	up := gateway("g", Alive, drain.UplinkUp)
+	up := gateway("g", Alive, status.UplinkUp)
 	for name, test := range map[string]struct {
 		other                Gateway
 		seconds, siteSeconds float64
 		received             float64 // of the site
 	}{
-		"up":          {gateway("h", Alive, drain.UplinkUp), 10, 10, 10},
-		"uplink down": {gateway("h", Alive, drain.UplinkDown, api.UplinkDown), -1, 20, 10},
-		"paused":      {gateway("h", Alive, drain.UplinkUp, api.DrainPaused), -1, -1, 10},
-		"stopped":     {gateway("h", Alive, drain.UplinkUp, api.DrainStopped), -1, -1, 10},
-		"silent":      {gateway("h", Silent, drain.UplinkUp), -1, 20, 5},
-		"dead":        {gateway("h", Dead, drain.UplinkUp), -1, 10, 5},
+		"up":          {gateway("h", Alive, status.UplinkUp), 10, 10, 10},
+		"uplink down": {gateway("h", Alive, status.UplinkDown, api.UplinkDown), -1, 20, 10},
+		"paused":      {gateway("h", Alive, status.UplinkUp, api.DrainPaused), -1, -1, 10},
+		"stopped":     {gateway("h", Alive, status.UplinkUp, api.DrainStopped), -1, -1, 10},
+		"silent":      {gateway("h", Silent, status.UplinkUp), -1, 20, 5},
+		"dead":        {gateway("h", Dead, status.UplinkUp), -1, 10, 5},
 	} {
 		v := NewView(start, "a", []Gateway{up, test.other})
 		if s := v.Sites[0]; v.Gateways[1].EmptySeconds != test.seconds || s.EmptySeconds != test.siteSeconds || s.Rates.Received != test.received {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 )
 
 // View is the state of gateways at one moment. NewView makes one.
@@ -200,7 +200,7 @@ func emptySeconds(b api.Backlog, gateways []Gateway) float64 {
 		if g.warns(api.DrainPaused, api.DrainStopped, api.FallingBehind) {
 			return -1
 		}
-		if g.Report.Uplink != drain.UplinkDown && g.Report.Uplink != drain.UplinkConnecting {
+		if g.Report.Uplink != status.UplinkDown && g.Report.Uplink != status.UplinkConnecting {
 			drained += g.Report.Rates.Drained
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"cistern/agent/api"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 )
 
@@ -67,11 +67,11 @@ func (s scope) centre(problems []Problem) Stage {
 	kind, isConfigured := "", false
 	for i := range s.gateways {
 		g := &s.gateways[i]
-		if g.Report == nil || g.Report.Uplink == drain.UplinkNone {
+		if g.Report == nil || g.Report.Uplink == status.UplinkNone {
 			continue
 		}
 		kind, isConfigured = cmp.Or(centreNames[g.Report.Centre], kind), true
-		if g.State == Alive && g.Report.Uplink == drain.UplinkUp && !isCut {
+		if g.State == Alive && g.Report.Uplink == status.UplinkUp && !isCut {
 			return Stage{Text: cmp.Or(kind, "Centre"), Note: "connected"}
 		}
 	}
@@ -83,5 +83,5 @@ func (s scope) centre(problems []Problem) Stage {
 
 // hasOutage reports whether the gateway's uplink is down now, and no other one stands in for it.
 func (g *Gateway) hasOutage() bool {
-	return g.State == Alive && g.warns(api.UplinkDown) && g.Report.Uplink != drain.UplinkUp
+	return g.State == Alive && g.warns(api.UplinkDown) && g.Report.Uplink != status.UplinkUp
 }

@@ -9,6 +9,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/firmware/board"
+	"cistern/firmware/hardware"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/retry"
 )
@@ -40,7 +41,7 @@ func (r *Reporter) inspectBoard(ctx context.Context) error {
 
 // countWear adds the bytes that were written to a disk since the last report; journal is the journal's share. The sum
 // is stored in the padding of the next commit, so it causes no additional write.
-func (r *Reporter) countWear(d *board.Disk, report *board.Report, journal int64) {
+func (r *Reporter) countWear(d *hardware.Disk, report *hardware.Report, journal int64) {
 	if d.ID() == "" {
 		return
 	}

@@ -5,6 +5,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/firmware/board"
+	"cistern/firmware/hardware"
 )
 
 func TestPatternOf(t *testing.T) {
@@ -39,8 +40,8 @@ func TestCountWear(t *testing.T) {
 		storesSum     bool // of card a
 	}{{"a", 10, 10, true}, {"a", 30, 30, true}, {"b", 3, 3, false}, {"a", 35, 35, true}, {"a", 35, 35, false}} {
 		before := string(a.store.State().Get("wear/cid-a"))
-		d := board.Disk{CID: step.cid, BytesWritten: step.written}
-		a.countWear(&d, new(board.Report), 0)
+		d := hardware.Disk{CID: step.cid, BytesWritten: step.written}
+		a.countWear(&d, new(hardware.Report), 0)
 		if d.WrittenTotal != step.want {
 			t.Errorf("step %d: got %d bytes, want %d", i, d.WrittenTotal, step.want)
 		}

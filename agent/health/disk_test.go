@@ -10,7 +10,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/health/warn"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/segstore"
 )
 
@@ -25,7 +25,7 @@ func TestDiskWarnings(t *testing.T) {
 			d.Streams = []api.Stream{{Partitions: []api.Partition{{Dropped: 9, DroppedSeconds: ago.Seconds(), Backlog: api.Backlog{OldestSeconds: 7200}}}}}
 		}
 	}
-	const up, down = drain.UplinkUp, drain.UplinkDown
+	const up, down = status.UplinkUp, status.UplinkDown
 	for _, step := range []struct {
 		name, uplink    string
 		capacity, taken int64 // hours
@@ -39,7 +39,7 @@ func TestDiskWarnings(t *testing.T) {
 		{"outage", down, 28, 0, nil, "disk full in about 28 hours", ""},
 		{"less than a day", down, 20, 0, nil, "disk full in about 20 hours", api.DiskNearlyFull},
 		{"a little more again", down, 28, 0, nil, "disk full in about 28 hours", api.DiskNearlyFull},
-		{"no uplink", drain.UplinkNone, 100, 0, nil, "disk full in about 4 days", ""},
+		{"no uplink", status.UplinkNone, 100, 0, nil, "disk full in about 4 days", ""},
 		{"large backlog", down, 1000, 900, nil, "disk full in about 4 days", api.DiskNearlyFull},
 		{"dropped in an earlier outage", down, 1000, 900, dropped(3 * time.Hour), "disk full in about 4 days", api.DiskNearlyFull},
 		{"dropping", down, 1000, 900, dropped(time.Hour), "disk full", api.DiskNearlyFull},
@@ -53,7 +53,7 @@ func TestDiskWarnings(t *testing.T) {
 		now, usage.AddedBytes = now.Add(time.Minute), usage.AddedBytes+60
 		usage.CapacityBytes, usage.BacklogBytes = step.capacity*3600, step.taken*3600
 		r.forecaster.observe(now, usage)
-		d := api.Document{Uplink: drain.Uplink{State: step.uplink}, Storage: api.Storage{CapacityBytes: usage.CapacityBytes, BacklogBytes: usage.BacklogBytes}}
+		d := api.Document{Uplink: status.Uplink{State: step.uplink}, Storage: api.Storage{CapacityBytes: usage.CapacityBytes, BacklogBytes: usage.BacklogBytes}}
 		if step.change != nil {
 			step.change(&d)
 		}

@@ -12,6 +12,7 @@ import (
 	"cistern/agent/host/process"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/problem"
+	"cistern/bridge/status"
 	"cistern/gossip/base/invariant"
 	"cistern/segstore/vfs"
 )
@@ -108,7 +109,7 @@ func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
 func (r *Reporter) Devices(filter string) *api.DeviceList {
 	servers := r.cfg.Servers()
 	if servers == nil {
-		return ListDevices(func(func(mqtt.Device) bool) {}, nil, filter)
+		return ListDevices(func(func(status.Device) bool) {}, nil, filter)
 	}
 	return ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), filter)
 }

@@ -20,15 +20,15 @@ import (
 	"cistern/agent/health/warn"
 	"cistern/agent/host/clock"
 	"cistern/agent/part"
-	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/auth/certs"
-	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/status"
 	"cistern/firmware/board"
+	"cistern/firmware/hardware"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
@@ -52,7 +52,7 @@ type Config struct {
 
 	Clock    *clock.Clock
 	Board    *board.Board
-	DataDisk board.Disk // with the data folder
+	DataDisk hardware.Disk // with the data folder
 
 	Store          *segstore.Store
 	Records        *ingest.Accumulator // of Store, for the history
@@ -70,8 +70,8 @@ type Config struct {
 	Servers  func() *Servers // nil until devices can connect
 
 	Settings   func() *api.SettingsState // nil without settings of the site
-	Downlink   func() *downlink.Status
-	LastUpdate func() upgrade.Attempt // is nil if the gateway does not run from the Debian package
+	Downlink   func() *status.Downlink
+	LastUpdate func() api.UpgradeAttempt // is nil if the gateway does not run from the Debian package
 }
 
 // Site is the site of a gateway. site.Site implements it, and has the documentation.

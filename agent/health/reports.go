@@ -17,6 +17,7 @@ import (
 	"cistern/agent/fleet"
 	"cistern/agent/health/digest"
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/metric"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -159,8 +160,8 @@ func signsOf(d *api.Document) string {
 	if d.Settings != nil {
 		fmt.Fprint(&signs, d.Settings.Changes)
 	}
-	if d.Uplink.State == drain.UplinkUp {
-		signs.WriteString(drain.UplinkUp + d.Gateway.ID)
+	if d.Uplink.State == status.UplinkUp {
+		signs.WriteString(status.UplinkUp + d.Gateway.ID)
 	}
 	return signs.String()
 }
@@ -179,7 +180,7 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 		r.store(ctx, now, all)
 	}
 	r.noteMembers()
-	if r.cfg.Poster == nil || d.Uplink.State != drain.UplinkUp || time.Since(r.refusedAt) < refusedPause {
+	if r.cfg.Poster == nil || d.Uplink.State != status.UplinkUp || time.Since(r.refusedAt) < refusedPause {
 		return
 	}
 	for _, one := range all {
@@ -225,14 +226,14 @@ func (r *Reports) notePosted(one report, key string) {
 // sendsFor reports whether this gateway sends a report of another one: that one has no uplink, and this one is the first
 // that has. If two gateways do, the report arrives twice, which does no harm.
 func sendsFor(d *api.Document, other report) bool {
-	if other.uplink == drain.UplinkUp || other.id != "" && other.id != d.Gateway.ID { // with another ID it has not joined yet
+	if other.uplink == status.UplinkUp || other.id != "" && other.id != d.Gateway.ID { // with another ID it has not joined yet
 		return false
 	}
 	for _, m := range d.Site.Members { // sorted by name
 		if m.Self {
 			return true
 		}
-		if m.State == api.MemberAlive && m.Uplink == drain.UplinkUp {
+		if m.State == api.MemberAlive && m.Uplink == status.UplinkUp {
 			return false
 		}
 	}

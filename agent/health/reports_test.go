@@ -15,7 +15,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/health/digest"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
@@ -82,10 +82,10 @@ func TestReportIsDue(t *testing.T) {
 			r.check(d)
 		}
 		due(time.Hour)
-		d.Uplink.State = drain.UplinkConnecting
+		d.Uplink.State = status.UplinkConnecting
 		r.check(d)
 		due(2 * time.Hour)
-		d.Uplink.State = drain.UplinkUp
+		d.Uplink.State = status.UplinkUp
 		r.check(d)
 		due(2 * time.Hour)
 		r.check(d)
@@ -104,7 +104,7 @@ func TestReportIsDue(t *testing.T) {
 // The centre shows a gateway as dead only if its report has the same ID as those of the gateways that miss it.
 func TestNewIDIsReported(t *testing.T) {
 	d := &api.Document{}
-	d.Uplink.State, d.Gateway.ID = drain.UplinkUp, "its own"
+	d.Uplink.State, d.Gateway.ID = status.UplinkUp, "its own"
 	before := signsOf(d)
 	if d.Gateway.ID = "the site's"; signsOf(d) == before {
 		t.Error("a site that forms after the uplink is up makes no report due")

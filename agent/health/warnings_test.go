@@ -11,7 +11,7 @@ import (
 	"cistern/agent/health/warn"
 	"cistern/agent/host/clock"
 	"cistern/bridge/drain"
-	"cistern/bridge/mqtt/source"
+	"cistern/bridge/status"
 	"cistern/gossip/base/quota"
 )
 
@@ -23,16 +23,16 @@ func TestWarningsOfGateway(t *testing.T) {
 		"no problem":      {api.Document{}, ""},
 		"full, drained":   {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
 		"latched":         {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{Latched: true}}}, api.StoreLatched},
-		"uplink down":     {api.Document{Uplink: drain.Uplink{State: drain.UplinkDown}}, api.UplinkDown},
-		"uplink connects": {api.Document{Uplink: drain.Uplink{State: drain.UplinkConnecting, Since: time.Now()}}, ""},
-		"centre too old":  {api.Document{Uplink: drain.Uplink{State: drain.UplinkUp, TooOld: "the brokers lack Fetch"}}, api.CentreTooOld},
-		"fallbacks":       {api.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Fallbacks: []drain.Fallback{{Name: drain.NoLeases}}}}, api.UpstreamLimited},
-		"centre drops":    {api.Document{Uplink: drain.Uplink{State: drain.UplinkUp, Drops: "3 records"}}, api.CentreDrops},
+		"uplink down":     {api.Document{Uplink: status.Uplink{State: status.UplinkDown}}, api.UplinkDown},
+		"uplink connects": {api.Document{Uplink: status.Uplink{State: status.UplinkConnecting, Since: time.Now()}}, ""},
+		"centre too old":  {api.Document{Uplink: status.Uplink{State: status.UplinkUp, TooOld: "the brokers lack Fetch"}}, api.CentreTooOld},
+		"fallbacks":       {api.Document{Uplink: status.Uplink{State: status.UplinkUp, Fallbacks: []status.Fallback{{Name: drain.NoLeases}}}}, api.UpstreamLimited},
+		"centre drops":    {api.Document{Uplink: status.Uplink{State: status.UplinkUp, Drops: "3 records"}}, api.CentreDrops},
 		"clock not set":   {api.Document{Gateway: api.Gateway{Clock: clock.Unset}}, api.ClockUnset},
-		"broker down":     {api.Document{Sources: []api.Source{{SourceStatus: source.Status{Error: "refused"}}}}, api.SourceDown},
-		"topic refused":   {api.Document{Sources: []api.Source{{SourceStatus: source.Status{Connected: true, Subscriptions: []source.Subscription{{Error: "refused"}}}}}}, api.SourceDown},
+		"broker down":     {api.Document{Sources: []api.Source{{SourceStatus: status.SourceStatus{Error: "refused"}}}}, api.SourceDown},
+		"topic refused":   {api.Document{Sources: []api.Source{{SourceStatus: status.SourceStatus{Connected: true, Subscriptions: []status.Subscription{{Error: "refused"}}}}}}, api.SourceDown},
 		"broker connects": {api.Document{Sources: []api.Source{{}}}, ""},
-		"flash full":      {api.Document{Sources: []api.Source{{SourceStatus: source.Status{Connected: true, Error: "flash is full"}}}}, ""},
+		"flash full":      {api.Document{Sources: []api.Source{{SourceStatus: status.SourceStatus{Connected: true, Error: "flash is full"}}}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := config.Default()

@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 )
 
@@ -21,7 +22,7 @@ const keyBaseline = "baseline"
 type baselines map[int64]api.Flow
 
 // observe returns the baseline for a document. The error says that the document would stop a topic.
-func (s *Settings) observe(ctx context.Context, site *siteconfig.Site, d *siteconfig.Document) (flow api.Flow, err error) {
+func (s *Settings) observe(ctx context.Context, site *configdata.Site, d *configdata.Document) (flow api.Flow, err error) {
 	next, err := s.folder.Validate(d)
 	if err == nil {
 		err = s.gateway.checkTopics(ctx, &next)
@@ -45,7 +46,7 @@ func affectsACL(option string) bool {
 
 // putBaseline stores the baseline of a revision that is about to be proposed. It keeps that of a pending revision, which is still
 // judged if the proposal fails.
-func (s *Settings) putBaseline(ctx context.Context, site *siteconfig.Site, revision int64, flow api.Flow) error {
+func (s *Settings) putBaseline(ctx context.Context, site *configdata.Site, revision int64, flow api.Flow) error {
 	all := baselines{}
 	if p := site.Pending(); p != nil {
 		all[p.Revision] = s.baseline(p.Revision)
@@ -67,7 +68,7 @@ func (s *Settings) baseline(revision int64) api.Flow {
 }
 
 // obstacle returns the reason why a proposed document can't be committed now, or "".
-func (s *Settings) obstacle(ctx context.Context, site *siteconfig.Site, d *siteconfig.Document) string {
+func (s *Settings) obstacle(ctx context.Context, site *configdata.Site, d *configdata.Document) string {
 	s.judging.Lock()
 	defer s.judging.Unlock()
 	if missing := site.Missing(d.Revision); len(missing) > 0 {

@@ -12,6 +12,7 @@ import (
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
@@ -23,7 +24,7 @@ const keyRefused = "refused"
 
 // refusal is a change of an operator that did not come on trial. It has the signature, since it blocks older changes.
 type refusal struct {
-	Change siteconfig.Change `json:"change"`
+	Change configdata.Change `json:"change"`
 	Reason string            `json:"reason"`
 }
 
@@ -56,7 +57,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	switch last := max(site.NextRevision()-1, refused.Change.Revision); {
 	case site.Confirmed.Has(&o.Change):
 		record.Result = audit.Repeated
-		return json.Marshal(siteconfig.Outcome{Revision: o.Revision, State: siteconfig.Kept})
+		return json.Marshal(configdata.Outcome{Revision: o.Revision, State: configdata.Kept})
 	case site.Proposed.Has(&o.Change):
 		record.Result = audit.Repeated
 		return json.Marshal(site.Outcome())
@@ -87,7 +88,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	}
 	record.Result = audit.OK
 	s.gateway.Logger.Info("a change of the site's settings has come through the centre", "revision", d.Revision)
-	return json.Marshal(siteconfig.Outcome{Revision: d.Revision, State: siteconfig.OnTrial})
+	return json.Marshal(configdata.Outcome{Revision: d.Revision, State: configdata.OnTrial})
 }
 
 // open returns an order and its operator, if that has signed it for this site.
@@ -121,7 +122,7 @@ func (s *Settings) refused() (r refusal) {
 
 // derive returns the document to propose for an order, or the reason to refuse it. If an earlier change is still on trial, the
 // document has both.
-func (s *Settings) derive(site *siteconfig.Site, o *siteconfig.Order) (*siteconfig.Document, error) {
+func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configdata.Document, error) {
 	if now, isKnown := s.gateway.Now(); isKnown && now.Sub(time.Unix(o.Revision, 0)) > changeAgeMax {
 		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(changeAgeMax))
 	}
@@ -153,9 +154,9 @@ func (s *Settings) derive(site *siteconfig.Site, o *siteconfig.Order) (*siteconf
 }
 
 // refusalOf returns the reason of a gateway that does not use a document, or "".
-func refusalOf(site *siteconfig.Site, d *siteconfig.Document) string {
+func refusalOf(site *configdata.Site, d *configdata.Document) string {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
-		if r := site.Reports[name]; r.Revision == d.Revision && r.Phase == siteconfig.Refused {
+		if r := site.Reports[name]; r.Revision == d.Revision && r.Phase == configdata.Refused {
 			return name + ": " + r.Reason
 		}
 	}
@@ -165,7 +166,7 @@ func refusalOf(site *siteconfig.Site, d *siteconfig.Document) string {
 // judge does for a change through the centre what the operator's command does for others. It confirms the change when the site
 // works with it. It cancels the change if a gateway has refused it, or if the trial is over here. The leader of the table judges
 // all the time, the others only at that end.
-func (s *Settings) judge(ctx context.Context, site *siteconfig.Site, trial *siteconfig.Document) error {
+func (s *Settings) judge(ctx context.Context, site *configdata.Site, trial *configdata.Document) error {
 	d := site.Pending()
 	if d == nil || d.Derived == nil {
 		return nil
@@ -188,12 +189,12 @@ func (s *Settings) judge(ctx context.Context, site *siteconfig.Site, trial *site
 			return nil
 		}
 	}
-	site.Cancelled = siteconfig.Cancellation{Revision: d.Revision, Reason: reason} // also if the others can't be notified
+	site.Cancelled = configdata.Cancellation{Revision: d.Revision, Reason: reason} // also if the others can't be notified
 	return s.conclude("config.cancel", d, s.cancel(ctx, site.Cancelled))
 }
 
 // conclude records the end of a rollout that the site has judged by itself, unless err says that it is not stored. It returns err.
-func (s *Settings) conclude(action string, d *siteconfig.Document, err error) error {
+func (s *Settings) conclude(action string, d *configdata.Document, err error) error {
 	if err == nil {
 		s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "health check", Action: action, Details: change{Revision: d.Revision}, Result: audit.OK})
 	}
@@ -201,13 +202,13 @@ func (s *Settings) conclude(action string, d *siteconfig.Document, err error) er
 }
 
 // noteOutcomes stores the outcomes of the last changes through the centre, for Describe.
-func (s *Settings) noteOutcomes(site *siteconfig.Site) {
-	var all []siteconfig.Outcome
+func (s *Settings) noteOutcomes(site *configdata.Site) {
+	var all []configdata.Outcome
 	if o := site.Outcome(); o != nil {
 		all = append(all, *o)
 	}
 	if r := s.refused(); r.Change.Revision >= site.NextRevision() {
-		all = append(all, siteconfig.Outcome{Revision: r.Change.Revision, State: siteconfig.NotAllowed, Reason: r.Reason})
+		all = append(all, configdata.Outcome{Revision: r.Change.Revision, State: configdata.NotAllowed, Reason: r.Reason})
 	}
 	s.outcomes.Store(&all)
 }

@@ -17,8 +17,7 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
-	"cistern/bridge/downlink"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore/table"
@@ -53,7 +52,7 @@ func newRemoteSite(t *testing.T) *remoteSite {
 
 // order returns an order that sets a key. It is signed this many seconds from now.
 func (s *remoteSite) order(seconds int64, key, value string) *siteconfig.Order {
-	o := &siteconfig.Order{Change: siteconfig.Change{Site: "plant-7", Revision: s.now.Unix() + seconds, Trial: time.Hour}}
+	o := &siteconfig.Order{Change: configdata.Change{Site: "plant-7", Revision: s.now.Unix() + seconds, Trial: time.Hour}}
 	await.NoError(s.t, o.Set(key, value))
 	return o
 }
@@ -78,25 +77,25 @@ func (s *remoteSite) take(o *siteconfig.Order, want string) {
 	s.expect(s.seal(o, s.anna, s.siteKey), want)
 }
 
-func (s *remoteSite) content() *siteconfig.Site {
+func (s *remoteSite) content() *configdata.Site {
 	site, _ := s.site()
 	return site
 }
 
 // judgeAfter reports a phase of the proposed document, and returns the state of the change after the site has judged it.
-func (s *remoteSite) judgeAfter(phase siteconfig.Phase) string {
+func (s *remoteSite) judgeAfter(phase configdata.Phase) string {
 	s.t.Helper()
 	ctx := await.Context(s.t)
-	await.NoError(s.t, s.report(ctx, siteconfig.Report{Revision: s.content().Proposed.Revision, Phase: phase}))
+	await.NoError(s.t, s.report(ctx, configdata.Report{Revision: s.content().Proposed.Revision, Phase: phase}))
 	await.NoError(s.t, s.judge(ctx, s.content(), nil))
 	return s.content().Outcome().State
 }
 
 func (s *remoteSite) keep(o *siteconfig.Order) {
 	s.t.Helper()
-	s.take(o, siteconfig.OnTrial)
-	s.status.Downlink = &downlink.Status{IsReading: true}
-	if got := s.judgeAfter(siteconfig.Running); got != siteconfig.Kept {
+	s.take(o, configdata.OnTrial)
+	s.status.Downlink = &status.Downlink{IsReading: true}
+	if got := s.judgeAfter(configdata.Running); got != configdata.Kept {
 		s.t.Fatalf("the change is %s", got)
 	}
 }
@@ -122,7 +121,7 @@ func TestForgedOrdersChangeNothing(t *testing.T) {
 	if p := s.content().Proposed; p != nil {
 		t.Fatalf("got the proposal %+v", p)
 	}
-	s.take(o, siteconfig.OnTrial)
+	s.take(o, configdata.OnTrial)
 }
 
 func TestRepeatedOrdersChangeNothing(t *testing.T) {
@@ -130,15 +129,15 @@ func TestRepeatedOrdersChangeNothing(t *testing.T) {
 	s := newRemoteSite(t)
 	kept, failed, refused := s.order(1, "log.level", "warn"), s.order(2, "log.format", "json"), s.order(3, "log.colour", "red")
 	s.keep(kept)
-	s.take(failed, siteconfig.OnTrial)
-	s.take(failed, siteconfig.OnTrial)
-	s.judgeAfter(siteconfig.Refused)
-	s.take(failed, siteconfig.TakenBack)
+	s.take(failed, configdata.OnTrial)
+	s.take(failed, configdata.OnTrial)
+	s.judgeAfter(configdata.Refused)
+	s.take(failed, configdata.TakenBack)
 	s.take(refused, "unknown key")
 	s.take(refused, "unknown key")
 	s.take(s.order(3, "log.level", "error"), "it is an old order")
 	s.keep(s.order(4, "log.level", "debug"))
-	s.take(kept, siteconfig.Kept)
+	s.take(kept, configdata.Kept)
 	s.take(failed, "it is an old order")
 	if site := s.content(); site.Pending() != nil || site.Confirmed.Text != "[log]\nlevel = 'debug'\n" {
 		t.Errorf("got %+v and %+v", site.Confirmed, site.Pending())
@@ -150,22 +149,22 @@ func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
 	s := newRemoteSite(t)
 	state := func(isReading bool, drainState string) *api.Document {
 		d := gatewayState(0, 0, drainState)
-		d.Downlink = &downlink.Status{IsReading: isReading}
+		d.Downlink = &status.Downlink{IsReading: isReading}
 		return d
 	}
-	good := state(true, drain.StateIdle)
+	good := state(true, status.StateIdle)
 	s.status = good
-	s.take(s.order(0, "log.level", "warn"), siteconfig.OnTrial)
-	if got := s.judgeAfter(siteconfig.Starting); got != siteconfig.OnTrial {
+	s.take(s.order(0, "log.level", "warn"), configdata.OnTrial)
+	if got := s.judgeAfter(configdata.Starting); got != configdata.OnTrial {
 		t.Errorf("before the gateway runs it, the change is %s", got)
 	}
-	for _, s.status = range []*api.Document{state(false, drain.StateIdle), state(true, drain.StateStopped)} {
-		if got := s.judgeAfter(siteconfig.Running); got != siteconfig.OnTrial {
+	for _, s.status = range []*api.Document{state(false, status.StateIdle), state(true, status.StateStopped)} {
+		if got := s.judgeAfter(configdata.Running); got != configdata.OnTrial {
 			t.Errorf("with %+v the change is %s", s.status, got)
 		}
 	}
 	s.status = good
-	if got := s.judgeAfter(siteconfig.Running); got != siteconfig.Kept {
+	if got := s.judgeAfter(configdata.Running); got != configdata.Kept {
 		t.Errorf("the change is %s", got)
 	}
 	if got := s.audited; len(got) != 2 || !strings.HasPrefix(got[0].Who, "operator anna ") || got[1].Action != "config.confirm" {
@@ -193,8 +192,8 @@ func TestSecretsAreNotReadableAtTheCentre(t *testing.T) {
 func TestStolenGatewayCannotBendAChange(t *testing.T) {
 	t.Parallel()
 	s, ctx := newRemoteSite(t), await.Context(t)
-	signed := func(revision int64, isConfirmed bool, text string) *siteconfig.Document {
-		d := &siteconfig.Document{Site: s.siteID(), Revision: revision, Confirmed: isConfirmed, Trial: time.Hour, Text: text}
+	signed := func(revision int64, isConfirmed bool, text string) *configdata.Document {
+		d := &configdata.Document{Site: s.siteID(), Revision: revision, Confirmed: isConfirmed, Trial: time.Hour, Text: text}
 		d.Sign(s.anna)
 		return d
 	}
@@ -205,7 +204,7 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 
 	o := s.order(2, "log.level", "warn")
 	s.seal(o, s.anna, s.siteKey)
-	derive := func(from *siteconfig.Document, change func(*siteconfig.Document)) *siteconfig.Document {
+	derive := func(from *configdata.Document, change func(*configdata.Document)) *configdata.Document {
 		d, err := o.Derive(s.siteID(), from)
 		await.NoError(t, err)
 		if change != nil {
@@ -213,18 +212,18 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 		}
 		return d
 	}
-	for name, d := range map[string]*siteconfig.Document{
+	for name, d := range map[string]*configdata.Document{
 		"no base":         derive(nil, nil),
 		"an old base":     derive(old, nil),
 		"a change less":   derive(base, nil),
 		"a failed base":   derive(signed(confirmed.Revision, false, ""), nil),
-		"another text":    derive(confirmed, func(d *siteconfig.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
-		"another file":    derive(confirmed, func(d *siteconfig.Document) { d.Files["x"] = configdata.NewFile([]byte("x")) }),
-		"a late revision": derive(confirmed, func(d *siteconfig.Document) { d.Revision++ }),
-		"no changes":      derive(confirmed, func(d *siteconfig.Document) { d.Derived.Changes = nil }),
-		"another step": derive(confirmed, func(d *siteconfig.Document) {
+		"another text":    derive(confirmed, func(d *configdata.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
+		"another file":    derive(confirmed, func(d *configdata.Document) { d.Files["x"] = configdata.NewFile([]byte("x")) }),
+		"a late revision": derive(confirmed, func(d *configdata.Document) { d.Revision++ }),
+		"no changes":      derive(confirmed, func(d *configdata.Document) { d.Derived.Changes = nil }),
+		"another step": derive(confirmed, func(d *configdata.Document) {
 			d.Text = strings.Replace(d.Text, "warn", "info", 1)
-			d.Derived.Last().Steps = []siteconfig.Step{{Path: "log.level", Value: "info"}}
+			d.Derived.Last().Steps = []configdata.Step{{Path: "log.level", Value: "info"}}
 		}),
 	} {
 		for _, key := range []string{keyProposed, keyConfirmed} {

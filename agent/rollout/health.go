@@ -12,8 +12,8 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/bridge/drain"
 	"cistern/bridge/problem"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -155,7 +155,7 @@ func (h *HealthCheck) missingUplink(now *api.Flow, site siteState) string {
 		return "no gateway reads commands from the upstream"
 	}
 	for _, p := range h.drainedBefore(site) {
-		if p.isStuck() || p.state == drain.StateConnecting {
+		if p.isStuck() || p.state == status.StateConnecting {
 			return strings.TrimSuffix(fmt.Sprintf("the drain of %s is %s: %s", p.id, p.state, p.reason), ": ")
 		}
 	}
@@ -200,7 +200,7 @@ func (h *HealthCheck) missingProgress(site siteState, linger time.Duration) stri
 		return ""
 	}
 	for _, p := range h.drainedBefore(site) {
-		isSending := p.state == drain.StateDraining || p.state == drain.StateIdle
+		isSending := p.state == status.StateDraining || p.state == status.StateIdle
 		if isSending && p.cursor < p.end && p.cursor <= h.start.partitions[p.id].cursor {
 			return fmt.Sprintf("no record of %s has reached the upstream since the change", p.id)
 		}
@@ -224,7 +224,7 @@ func (s siteState) flow() api.Flow {
 			isConnected[source.URL] = isConnected[source.URL] || source.Connected
 			f.HasSources = f.HasSources || source.Connected
 		}
-		if d.Uplink.State == drain.UplinkUp {
+		if d.Uplink.State == status.UplinkUp {
 			f.Uplinks++
 		}
 		now := d.Gateway.Started.Add(time.Duration(d.Gateway.UptimeSeconds * float64(time.Second)))
@@ -338,7 +338,7 @@ type partition struct {
 }
 
 func (p *partition) isStuck() bool {
-	return p.state == drain.StateStopped || p.state == drain.StateRetrying || p.state == drain.StateOff
+	return p.state == status.StateStopped || p.state == status.StateRetrying || p.state == status.StateOff
 }
 
 func (s siteState) partitions() map[metadata.PartitionID]partition {
@@ -351,11 +351,11 @@ func (s siteState) partitions() map[metadata.PartitionID]partition {
 			id := stream.ID(p)
 			one, ok := all[id]
 			if !ok {
-				one = partition{id: id, isOfClients: stream.IsOfClients(), isForUpstream: !stream.SiteOnly, state: drain.StateOff}
+				one = partition{id: id, isOfClients: stream.IsOfClients(), isForUpstream: !stream.SiteOnly, state: status.StateOff}
 			}
 			one.end = max(one.end, p.HighWatermark)
 			if d.Drains(p) {
-				one.cursor, one.state, one.reason = p.Cursor, cmp.Or(p.State, drain.StateOff), p.Reason
+				one.cursor, one.state, one.reason = p.Cursor, cmp.Or(p.State, status.StateOff), p.Reason
 			}
 			all[id] = one
 		}

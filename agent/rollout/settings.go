@@ -57,11 +57,11 @@ type Settings struct {
 
 	began    time.Time                            // of the trial in this process; with the monotonic clock
 	settle   time.Duration                        // 0 if the trial needed no restart
-	checked  *siteconfig.Document                 // the last document that passed check
+	checked  *configdata.Document                 // the last document that passed check
 	altered  []string                             // streams whose settings the site may not have yet
 	accepted time.Time                            // when altered was set
 	altering atomic.Bool                          // altered has streams
-	outcomes atomic.Pointer[[]siteconfig.Outcome] // see noteOutcomes
+	outcomes atomic.Pointer[[]configdata.Outcome] // see noteOutcomes
 
 	proposing sync.Mutex // one order at a time
 
@@ -102,8 +102,8 @@ func (s *Settings) siteID() string {
 }
 
 // site returns the content of the table. ok is false while this gateway does not know its site yet.
-func (s *Settings) site() (site *siteconfig.Site, ok bool) {
-	site = &siteconfig.Site{Reports: map[string]siteconfig.Report{}, Alive: []string{s.gateway.Config.Gateway.Name}}
+func (s *Settings) site() (site *configdata.Site, ok bool) {
+	site = &configdata.Site{Reports: map[string]configdata.Report{}, Alive: []string{s.gateway.Config.Gateway.Name}}
 	if s.gateway.Site != nil {
 		if site.ID = s.siteID(); site.ID == "" {
 			return site, false
@@ -129,7 +129,7 @@ func (s *Settings) site() (site *siteconfig.Site, ok bool) {
 		_ = json.Unmarshal(value, &site.Cancelled)
 	}
 	for key, value := range s.table.Range(keyReport) {
-		var r siteconfig.Report
+		var r configdata.Report
 		name := strings.TrimPrefix(key, keyReport)
 		if s.isMember(name) && json.Unmarshal(value, &r) == nil {
 			site.Reports[name] = r
@@ -148,7 +148,7 @@ func (s *Settings) isMember(name string) bool {
 }
 
 // document returns a document of the table. It is nil if the document is missing or invalid.
-func (s *Settings) document(key string) *siteconfig.Document {
+func (s *Settings) document(key string) *configdata.Document {
 	value, ok := s.table.Get(key)
 	if !ok {
 		return nil
@@ -161,7 +161,7 @@ func (s *Settings) document(key string) *siteconfig.Document {
 }
 
 // verify returns an error if a document is not for this site, or not from one of its operators.
-func (s *Settings) verify(d *siteconfig.Document) error {
+func (s *Settings) verify(d *configdata.Document) error {
 	if d.Site != s.siteID() {
 		return errors.New("these settings are for another site")
 	}
@@ -232,7 +232,7 @@ func (s *Settings) step(ctx context.Context) (isIdle bool, err error) {
 	state = s.folder.State()
 	isReported := s.report(ctx, site.ReportOf(&state, s.missing())) == nil
 	o := site.Outcome()
-	isJudged := o == nil || o.State != siteconfig.OnTrial
+	isJudged := o == nil || o.State != configdata.OnTrial
 	return isReported && isJudged && state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0, nil
 }
 
@@ -250,7 +250,7 @@ func (s *Settings) missing() string {
 }
 
 // followTrial ends the trial of a document when it is confirmed, cancelled, or over.
-func (s *Settings) followTrial(site *siteconfig.Site, state *siteconfig.State) error {
+func (s *Settings) followTrial(site *configdata.Site, state *configdata.State) error {
 	trial, missing := state.Trial, s.missing()
 	switch {
 	case site.IsConfirmed(trial) && missing == "":
@@ -271,7 +271,7 @@ func (s *Settings) followTrial(site *siteconfig.Site, state *siteconfig.State) e
 }
 
 // refuse returns to the former settings.
-func (s *Settings) refuse(d *siteconfig.Document, reason string) error {
+func (s *Settings) refuse(d *configdata.Document, reason string) error {
 	s.gateway.Logger.Warn("the site's new settings are taken back", "revision", d.Revision, "reason", reason)
 	needsRestart, err := s.folder.Refuse(d, reason)
 	if err != nil {
@@ -281,7 +281,7 @@ func (s *Settings) refuse(d *siteconfig.Document, reason string) error {
 	return s.apply(needsRestart)
 }
 
-func (s *Settings) auditRollback(d *siteconfig.Document) {
+func (s *Settings) auditRollback(d *configdata.Document) {
 	s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "gateway", Action: "config.rollback", Details: change{Revision: d.Revision}, Result: audit.OK})
 }
 
@@ -299,7 +299,7 @@ func (s *Settings) apply(needsRestart bool) error {
 }
 
 // prepare checks a document, and begins its trial when it is this gateway's turn.
-func (s *Settings) prepare(ctx context.Context, site *siteconfig.Site, d *siteconfig.Document) error {
+func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *configdata.Document) error {
 	if s.checked == nil || s.checked.Revision != d.Revision || s.checked.Site != d.Site || s.checked.Confirmed != d.Confirmed {
 		if err := s.check(d); err != nil {
 			s.gateway.Logger.Warn("this gateway can't use the site's new settings", "revision", d.Revision, "error", err)
@@ -311,7 +311,7 @@ func (s *Settings) prepare(ctx context.Context, site *siteconfig.Site, d *siteco
 	if !site.MayStart(s.gateway.Config.Gateway.Name, d) {
 		return nil
 	}
-	if err := s.report(ctx, siteconfig.Report{Revision: d.Revision, Phase: siteconfig.Starting}); err != nil {
+	if err := s.report(ctx, configdata.Report{Revision: d.Revision, Phase: configdata.Starting}); err != nil {
 		return err
 	}
 	needsRestart, err := s.folder.Begin(d)
@@ -324,7 +324,7 @@ func (s *Settings) prepare(ctx context.Context, site *siteconfig.Site, d *siteco
 }
 
 // report writes this gateway's report to the table, if it has changed.
-func (s *Settings) report(ctx context.Context, r siteconfig.Report) error {
+func (s *Settings) report(ctx context.Context, r configdata.Report) error {
 	if !s.table.Exists() {
 		return nil // no operator has ever used the site's settings
 	}
@@ -378,7 +378,7 @@ func (s *Settings) IsChanging() bool {
 }
 
 // check returns an error if this gateway or its site can't use a document.
-func (s *Settings) check(d *siteconfig.Document) error {
+func (s *Settings) check(d *configdata.Document) error {
 	next, err := s.folder.Validate(d)
 	if err != nil {
 		return err
@@ -394,7 +394,7 @@ func (s *Settings) check(d *siteconfig.Document) error {
 		}
 		if partitions, isSet := keys["partitions"].(int64); isSet && partitions != int64(was.Partitions) {
 			i := slices.IndexFunc(next.Streams, func(c metadata.StreamConfig) bool { return c.Name == name })
-			return config.Errors{{File: config.SiteConfigName, Key: fmt.Sprintf("stream[%d].partitions", i),
+			return configdata.Errors{{File: config.SiteConfigName, Key: fmt.Sprintf("stream[%d].partitions", i),
 				Problem: fmt.Sprintf("is %d, but the stream %q has %d: %s", partitions, name, was.Partitions, config.ErrPartitionsFixed), Hint: "declare a new stream, and route the topics to it"}}
 		}
 		c, _ := next.Stream(name)
@@ -464,14 +464,14 @@ func (s *Settings) HandleOrders(server *admin.Server) {
 	api.ValidateSettings.Handle(server, s.validate)
 	api.ProposeSettings.Handle(server, func(ctx context.Context, p api.Proposal) error { return s.propose(ctx, &p.Document, p.Force) })
 	api.CheckRollout.Handle(server, s.checkRollout)
-	api.ConfirmSettings.Handle(server, func(ctx context.Context, d siteconfig.Document) error { return s.confirm(ctx, &d) })
+	api.ConfirmSettings.Handle(server, func(ctx context.Context, d configdata.Document) error { return s.confirm(ctx, &d) })
 	api.CancelSettings.Handle(server, s.cancel)
 }
 
 var errNotInTouch = errors.New("this gateway is not in touch with its site yet")
 
 // get carries out status.GetSettings.
-func (s *Settings) get(context.Context) (*siteconfig.Site, error) {
+func (s *Settings) get(context.Context) (*configdata.Site, error) {
 	site, ok := s.site()
 	if !ok {
 		return nil, errNotInTouch
@@ -486,7 +486,7 @@ func (s *Settings) get(context.Context) (*siteconfig.Site, error) {
 }
 
 // validate carries out status.ValidateSettings.
-func (s *Settings) validate(_ context.Context, d siteconfig.Document) (config.Errors, error) {
+func (s *Settings) validate(_ context.Context, d configdata.Document) (configdata.Errors, error) {
 	s.complete(&d)
 	err := d.Validate()
 	if err == nil {
@@ -495,19 +495,19 @@ func (s *Settings) validate(_ context.Context, d siteconfig.Document) (config.Er
 	if err == nil {
 		err = s.check(&d)
 	}
-	if errs, ok := errors.AsType[config.Errors](err); ok {
+	if errs, ok := errors.AsType[configdata.Errors](err); ok {
 		return errs, nil
 	}
 	return nil, err
 }
 
 // complete adds the contents of files that a request has left out.
-func (s *Settings) complete(d *siteconfig.Document) {
+func (s *Settings) complete(d *configdata.Document) {
 	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.folder.State().Current)
 }
 
 // propose carries out status.ProposeSettings.
-func (s *Settings) propose(ctx context.Context, d *siteconfig.Document, force bool) error {
+func (s *Settings) propose(ctx context.Context, d *configdata.Document, force bool) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	site, err := s.get(ctx)
@@ -541,15 +541,15 @@ func (s *Settings) propose(ctx context.Context, d *siteconfig.Document, force bo
 }
 
 // isOnTrial reports whether a gateway runs a document that is not confirmed. The report of a gateway that is off may be old.
-func (s *Settings) isOnTrial(site *siteconfig.Site, d *siteconfig.Document) bool {
+func (s *Settings) isOnTrial(site *configdata.Site, d *configdata.Document) bool {
 	return slices.ContainsFunc(site.Alive, func(name string) bool {
 		r := site.Reports[name]
-		return r.Revision == d.Revision && (r.Phase == siteconfig.Running || r.Phase == siteconfig.Starting)
+		return r.Revision == d.Revision && (r.Phase == configdata.Running || r.Phase == configdata.Starting)
 	})
 }
 
 // accept completes a document, and returns an error unless it is whole and signed.
-func (s *Settings) accept(d *siteconfig.Document) error {
+func (s *Settings) accept(d *configdata.Document) error {
 	s.complete(d)
 	err := errors.Join(d.Validate(), s.verify(d))
 	if errors.Is(err, operator.ErrSignature) {
@@ -559,7 +559,7 @@ func (s *Settings) accept(d *siteconfig.Document) error {
 }
 
 // put writes a document to the table.
-func (s *Settings) put(ctx context.Context, key string, d *siteconfig.Document) error {
+func (s *Settings) put(ctx context.Context, key string, d *configdata.Document) error {
 	if err := s.accept(d); err != nil {
 		return err
 	}
@@ -591,7 +591,7 @@ func (s *Settings) putOrder(ctx context.Context, key string, value []byte) error
 var errOtherSettings = errors.New("another operator has changed the settings meanwhile")
 
 // confirm carries out status.ConfirmSettings.
-func (s *Settings) confirm(ctx context.Context, d *siteconfig.Document) error {
+func (s *Settings) confirm(ctx context.Context, d *configdata.Document) error {
 	if site, ok := s.site(); ok && site.Pending() != nil && site.Pending().HasSameSettings(d) {
 		if obstacle := s.obstacle(ctx, site, site.Pending()); obstacle != "" {
 			return fmt.Errorf("revision %d can't be confirmed: %s", d.Revision, obstacle)
@@ -601,7 +601,7 @@ func (s *Settings) confirm(ctx context.Context, d *siteconfig.Document) error {
 }
 
 // commit makes the proposed document the confirmed one.
-func (s *Settings) commit(ctx context.Context, d *siteconfig.Document) error {
+func (s *Settings) commit(ctx context.Context, d *configdata.Document) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	site, err := s.get(ctx)
@@ -622,7 +622,7 @@ func (s *Settings) commit(ctx context.Context, d *siteconfig.Document) error {
 }
 
 // cancel carries out status.CancelSettings.
-func (s *Settings) cancel(ctx context.Context, c siteconfig.Cancellation) error {
+func (s *Settings) cancel(ctx context.Context, c configdata.Cancellation) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	site, err := s.get(ctx)

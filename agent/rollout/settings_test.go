@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
@@ -39,14 +40,14 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	}
 	s := OpenSettings(Gateway{Config: &c, Site: siteOfOne{}}, folder, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
 
-	document := func(revision int64, confirmed bool, text string, signed bool) *siteconfig.Document {
-		d := &siteconfig.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
+	document := func(revision int64, confirmed bool, text string, signed bool) *configdata.Document {
+		d := &configdata.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
 		if signed {
 			d.Sign(key)
 		}
 		return d
 	}
-	put := func(name string, d *siteconfig.Document) {
+	put := func(name string, d *configdata.Document) {
 		t.Helper()
 		value, err := d.Pack()
 		if err != nil {
@@ -121,7 +122,7 @@ func TestMissingKeys(t *testing.T) {
 		{"retention = '1h'", was, "stream.history.partitions=6 stream.history.min_insync=2"},
 		{"partitions = 6\nretention = '720h0m0s'\nmin_insync = 2", was, ""},
 	} {
-		d := &siteconfig.Document{Text: "[[stream]]\nname = 'history'\n" + test.keys}
+		d := &configdata.Document{Text: "[[stream]]\nname = 'history'\n" + test.keys}
 		if got := missingKeys(siteconfig.Streams(d)["history"], test.was, usual); got != test.want {
 			t.Errorf("%s: got %q, want %q", test.keys, got, test.want)
 		}

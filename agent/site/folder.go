@@ -16,6 +16,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/host/process"
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
@@ -178,7 +179,7 @@ func (f *Folder) reportKeptParked() error {
 		if !isKept || !c.Drains() || metadata.IsTable(p.Stream) {
 			continue
 		}
-		u := drain.Unproven{Stream: p.Stream, Partition: p.Partition, First: log.Released(), Last: log.EndOffset() - 1, Doubt: drain.DoubtParked}
+		u := status.Unproven{Stream: p.Stream, Partition: p.Partition, First: log.Released(), Last: log.EndOffset() - 1, Doubt: drain.DoubtParked}
 		if err := drain.AddUnproven(f.Store.State(), u); err != nil {
 			return err
 		}

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -80,7 +80,7 @@ func (s *Site) DrainOf(n metadata.NodeID) (uplink string, isStopped bool) {
 			return m.Meta.Uplink, m.Meta.DrainStopped
 		}
 	}
-	return drain.UplinkDown, false
+	return status.UplinkDown, false
 }
 
 // inheritedElsewhere implements forward.Config.InheritedElsewhere.

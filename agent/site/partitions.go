@@ -9,6 +9,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -122,7 +123,7 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 				p.Drainer, p.DrainEpoch = image.NameOf(by), epoch
 			}
 			if p.State == "" && !stream.SiteOnly && drain.IsPaused(image.Drains[id].Cursor) { // at another gateway
-				p.State, p.Paused = drain.StatePaused, true
+				p.State, p.Paused = status.StatePaused, true
 			}
 			if v, ok := views[id]; ok {
 				s.describeView(p, &v, image)

@@ -5,8 +5,8 @@ import (
 
 	"cistern/bridge/downlink"
 	"cistern/bridge/downlink/kafkasource"
-	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
@@ -45,7 +45,7 @@ func (o *Outbox) MayReadCommands() bool {
 		return false
 	}
 	state, pacing := o.sink.Uplink().State, o.limiter.Status()
-	return state != drain.UplinkDown && state != drain.UplinkOff && !pacing.IsSpent()
+	return state != status.UplinkDown && state != status.UplinkOff && !pacing.IsSpent()
 }
 
 // CentreTime returns the time of the centre. ok is false if it has not reported its time to this process.

@@ -9,13 +9,14 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/export"
+	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/replica"
 )
 
 // Export implements export.Source.
-func (o *Outbox) Export(ctx context.Context, q export.Query, emit func(*export.Piece) error) error {
+func (o *Outbox) Export(ctx context.Context, q transfer.Query, emit func(*transfer.Piece) error) error {
 	logs := slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool {
 		stream, _ := o.store.Stream(log.Partition().Stream)
 		return !isExported(&stream, &q)
@@ -37,7 +38,7 @@ func (o *Outbox) Export(ctx context.Context, q export.Query, emit func(*export.P
 	for i, log := range logs {
 		stream, _ := o.store.Stream(log.Partition().Stream)
 		for _, r := range ranges[i] {
-			err := export.Read(ctx, log, r, shaper, o.codecOf(log.Partition().Stream), func(p *export.Piece) error {
+			err := export.Read(ctx, log, r, shaper, o.codecOf(log.Partition().Stream), func(p *transfer.Piece) error {
 				p.Origin, p.SiteOnly = origin, !stream.Drains()
 				return emit(p)
 			})
@@ -51,7 +52,7 @@ func (o *Outbox) Export(ctx context.Context, q export.Query, emit func(*export.P
 
 // isExported reports whether q includes a stream. Streams that were set aside are exported with their original stream,
 // unless q has offsets. A stream that is not drained to the centre is exported only if q has its name.
-func isExported(c *metadata.StreamConfig, q *export.Query) bool {
+func isExported(c *metadata.StreamConfig, q *transfer.Query) bool {
 	name := c.Name
 	if metadata.IsTable(name) || q.Stream == "" && !c.Drains() { // tables may have secrets
 		return false
@@ -62,12 +63,12 @@ func isExported(c *metadata.StreamConfig, q *export.Query) bool {
 	return q.Stream == name || q.Stream == "" && !metadata.IsReserved(name)
 }
 
-func (o *Outbox) exportOrigin() export.Origin {
-	return export.Origin{Site: o.config.Gateway.Site, Gateway: o.config.Gateway.Name, Store: fmt.Sprintf("%x", o.store.ID())}
+func (o *Outbox) exportOrigin() transfer.Origin {
+	return transfer.Origin{Site: o.config.Gateway.Site, Gateway: o.config.Gateway.Name, Store: fmt.Sprintf("%x", o.store.ID())}
 }
 
 // rangesOf returns the ranges of a partition that q includes.
-func (o *Outbox) rangesOf(log *segstore.Log, q *export.Query) ([]drain.Range, error) {
+func (o *Outbox) rangesOf(log *segstore.Log, q *transfer.Query) ([]drain.Range, error) {
 	p, to := log.Partition(), log.HighWatermark()
 	if !o.Cursors.isOwn(p) {
 		if _, role := o.cfg.Replicas.RoleOf(p); role == replica.RoleIdle {
@@ -88,7 +89,7 @@ func (o *Outbox) rangesOf(log *segstore.Log, q *export.Query) ([]drain.Range, er
 }
 
 // Move implements export.Source.
-func (o *Outbox) Move(ctx context.Context, order export.MoveOrder) (m export.MoveResult, err error) {
+func (o *Outbox) Move(ctx context.Context, order transfer.MoveOrder) (m transfer.MoveResult, err error) {
 	log := o.store.Log(order.Partition)
 	if log == nil || order.Store != o.exportOrigin().Store {
 		return m, errors.New("the export is of another gateway's records")

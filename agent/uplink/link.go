@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/drain"
 	"cistern/bridge/netutil/dialer"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 )
 
@@ -23,13 +23,13 @@ const (
 )
 
 // silence returns how long the upstream has been silent although it owes a response, and describes the fault.
-func silence(u *drain.Uplink, link dialer.Link, now time.Time) (d time.Duration, what string) {
+func silence(u *status.Uplink, link dialer.Link, now time.Time) (d time.Duration, what string) {
 	var overdue time.Duration
 	switch awaited := u.Awaited; {
 	case link.IsSaturated: // requests are still on their way, and TCP sees whether they make progress
-	case u.State == drain.UplinkConnecting && !link.AskedAt.IsZero(): // it sends only small requests
+	case u.State == status.UplinkConnecting && !link.AskedAt.IsZero(): // it sends only small requests
 		overdue = now.Sub(link.AskedAt)
-	case u.State == drain.UplinkUp && !awaited.Since.IsZero():
+	case u.State == status.UplinkUp && !awaited.Since.IsZero():
 		overdue = min(now.Sub(awaited.Since), now.Sub(link.HeardAt)) - awaited.Transfer
 	}
 	d = max(link.Silence, overdue)
@@ -40,12 +40,12 @@ func silence(u *drain.Uplink, link dialer.Link, now time.Time) (d time.Duration,
 }
 
 // markIfSilent changes the state to down if the upstream has been silent for too long.
-func markIfSilent(u *drain.Uplink, link dialer.Link, now time.Time) {
-	if u.State != drain.UplinkUp && u.State != drain.UplinkConnecting {
+func markIfSilent(u *status.Uplink, link dialer.Link, now time.Time) {
+	if u.State != status.UplinkUp && u.State != status.UplinkConnecting {
 		return
 	}
 	if d, what := silence(u, link, now); d >= downAfter {
-		u.State, u.Since, u.LastError = drain.UplinkDown, now.Add(-d), fmt.Sprintf("%s (silent for %s)", what, human.Age(d))
+		u.State, u.Since, u.LastError = status.UplinkDown, now.Add(-d), fmt.Sprintf("%s (silent for %s)", what, human.Age(d))
 	}
 }
 
@@ -60,7 +60,7 @@ func (o *Outbox) dial(ctx context.Context, network, address string) (net.Conn, e
 }
 
 // addLink adds what is known of the link to the state that the sink reports.
-func (o *Outbox) addLink(u *drain.Uplink) {
+func (o *Outbox) addLink(u *status.Uplink) {
 	link := o.network.Link()
 	markIfSilent(u, link, time.Now())
 	u.RoundTripSeconds, u.SaturatedBytesPerSecond = link.RoundTrip.Seconds(), o.load.saturatedRate()
@@ -69,7 +69,7 @@ func (o *Outbox) addLink(u *drain.Uplink) {
 // pollLink does the periodic work of the uplink.
 func (o *Outbox) pollLink() {
 	u, link, now := o.sink.Uplink(), o.network.Link(), time.Now()
-	if d, _ := silence(&u, link, now); u.State == drain.UplinkUp && d >= probeAfter {
+	if d, _ := silence(&u, link, now); u.State == status.UplinkUp && d >= probeAfter {
 		o.sink.RetryNow()
 	}
 	o.load.add(loadSample{now, link.Delivered, link.IsSaturated})

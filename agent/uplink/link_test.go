@@ -7,21 +7,22 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/netutil/dialer"
+	"cistern/bridge/status"
 )
 
 func TestMarkIfSilent(t *testing.T) {
 	now := time.Now()
 	ago := func(seconds time.Duration) time.Time { return now.Add(-seconds * time.Second) }
-	up := func(seconds time.Duration, bytes int) drain.Uplink {
-		return drain.Uplink{State: drain.UplinkUp, Awaited: drain.Awaited{Since: ago(seconds), Transfer: drain.TransferTime(bytes, 0)}}
+	up := func(seconds time.Duration, bytes int) status.Uplink {
+		return status.Uplink{State: status.UplinkUp, Awaited: status.Awaited{Since: ago(seconds), Transfer: drain.TransferTime(bytes, 0)}}
 	}
 	const drops, mute = "drops all packets", "does not respond"
 	for name, test := range map[string]struct {
-		uplink drain.Uplink
+		uplink status.Uplink
 		link   dialer.Link
 		want   string // in the error; "": the state stays
 	}{
-		"idle, with a long poll":              {drain.Uplink{State: drain.UplinkUp}, dialer.Link{HeardAt: ago(28), AskedAt: ago(28)}, ""},
+		"idle, with a long poll":              {status.Uplink{State: status.UplinkUp}, dialer.Link{HeardAt: ago(28), AskedAt: ago(28)}, ""},
 		"first record after an idle hour":     {up(1, 200), dialer.Link{HeardAt: ago(3600), Silence: time.Second}, ""},
 		"short stall":                         {up(9, 200), dialer.Link{HeardAt: ago(9), Silence: 9 * time.Second}, ""},
 		"dead link":                           {up(11, 200), dialer.Link{HeardAt: ago(11), Silence: 10 * time.Second}, drops},
@@ -31,13 +32,13 @@ func TestMarkIfSilent(t *testing.T) {
 		"very slow link that dies":            {up(200, 200_000), dialer.Link{HeardAt: ago(200), IsSaturated: true, Silence: 10 * time.Second}, drops},
 		"proxy that forwards nothing":         {up(12, 2000), dialer.Link{HeardAt: ago(12)}, mute},
 		"slow broker that responds to probes": {up(25, 200), dialer.Link{HeardAt: ago(4)}, ""},
-		"reconnecting after a reset":          {drain.Uplink{State: drain.UplinkConnecting}, dialer.Link{AskedAt: ago(1)}, ""},
-		"reconnecting after a timeout":        {drain.Uplink{State: drain.UplinkConnecting}, dialer.Link{AskedAt: ago(30)}, mute},
-		"down for a known reason":             {drain.Uplink{State: drain.UplinkDown}, dialer.Link{Silence: time.Minute}, ""},
+		"reconnecting after a reset":          {status.Uplink{State: status.UplinkConnecting}, dialer.Link{AskedAt: ago(1)}, ""},
+		"reconnecting after a timeout":        {status.Uplink{State: status.UplinkConnecting}, dialer.Link{AskedAt: ago(30)}, mute},
+		"down for a known reason":             {status.Uplink{State: status.UplinkDown}, dialer.Link{Silence: time.Minute}, ""},
 	} {
 		got, wantState := test.uplink, test.uplink.State
 		if test.want != "" {
-			wantState = drain.UplinkDown
+			wantState = status.UplinkDown
 		}
 		markIfSilent(&got, test.link, now)
 		if got.State != wantState || !strings.Contains(got.LastError, test.want) || test.want == "" && got.LastError != "" {

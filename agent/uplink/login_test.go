@@ -21,8 +21,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/auth/certs/certstest"
-	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/mosquittotest"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 )
 
@@ -39,10 +39,10 @@ func startKafka(t *testing.T, opts ...kfake.Opt) *kfake.Cluster {
 // awaitUplink waits until the uplink is down with text in its error, or until it is up if text is "".
 func (g *gateway) awaitUplink(t *testing.T, text string) {
 	t.Helper()
-	var u drain.Uplink
+	var u status.Uplink
 	if !await.Until(func() bool {
 		u = g.Drain.Status().Uplink
-		return text == "" && u.State == drain.UplinkUp || text != "" && u.State == drain.UplinkDown && strings.Contains(u.LastError, text)
+		return text == "" && u.State == status.UplinkUp || text != "" && u.State == status.UplinkDown && strings.Contains(u.LastError, text)
 	}) {
 		t.Fatalf("the uplink is %s (%s), want %q", u.State, u.LastError, text)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -373,10 +374,10 @@ func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
 	drainer, _, _ := image.Drainer(p)
 	ownUplink, _ := o.cfg.DrainOf(self)
 	uplink, isStopped := o.cfg.DrainOf(drainer)
-	isWorking := uplink == drain.UplinkUp && !isStopped && !drain.IsPaused(image.Drains[p].Cursor)
+	isWorking := uplink == status.UplinkUp && !isStopped && !drain.IsPaused(image.Drains[p].Cursor)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if isWorking || ownUplink != drain.UplinkUp { // without an uplink, waiting costs nothing
+	if isWorking || ownUplink != status.UplinkUp { // without an uplink, waiting costs nothing
 		delete(o.stuckSince, p)
 		return true
 	}

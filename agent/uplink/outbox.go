@@ -18,6 +18,7 @@ import (
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/netutil/dialer"
+	"cistern/bridge/status"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -199,7 +200,7 @@ func (o *Outbox) codecOf(stream string) metadata.Codec {
 
 // addUnproven stores records for the warning POSSIBLE_DUPLICATES. A failed write does not stop the drain: the status has them
 // until the next restart.
-func (o *Outbox) addUnproven(u drain.Unproven) {
+func (o *Outbox) addUnproven(u status.Unproven) {
 	if err := drain.AddUnproven(o.store.State(), u); err != nil {
 		o.log.Warn("possible duplicates can't be stored", "stream", u.Stream, "partition", u.Partition, "first", u.First, "last", u.Last, "error", err)
 	}
@@ -247,7 +248,7 @@ func (o *Outbox) newLimiter(sink drain.Sink) *pace.Limiter {
 		Load: memory.load, Save: memory.save, Wire: o.network.Traffic, Now: o.cfg.Now,
 		Uplink: func() (time.Time, bool) {
 			s := sink.Uplink()
-			return s.Since, s.State == drain.UplinkUp
+			return s.Since, s.State == status.UplinkUp
 		},
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -126,9 +127,9 @@ mode = "at_least_once"
 		a.limiter.Ask(pace.Class{Lane: lane}, 10)
 	}
 	s := a.limiter.Status()
-	want := pace.Status{
+	want := status.Pacing{
 		Open: true, Schedule: []string{"00:00-12:00", "12:00-24:00"}, BytesToday: 20, DailyBytes: 1 << 20, BytesPerSecond: 20_000, Unanswered: 20,
-		Classes: []pace.ClassStatus{{Lane: "alarm", Weight: 8, Unanswered: 10, Sent: 10}, {Lane: "normal", Weight: 1, Unanswered: 10, Sent: 10}},
+		Classes: []status.PacingClass{{Lane: "alarm", Weight: 8, Unanswered: 10, Sent: 10}, {Lane: "normal", Weight: 1, Unanswered: 10, Sent: 10}},
 	}
 	if !reflect.DeepEqual(s, want) {
 		t.Errorf("\n got %+v\nwant %+v", s, want)

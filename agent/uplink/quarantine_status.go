@@ -8,8 +8,8 @@ import (
 
 	"cistern/agent/admin/tail"
 	"cistern/agent/api"
-	"cistern/bridge/drain"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -29,7 +29,7 @@ func (q *quarantine) partitions() map[metadata.PartitionID]int64 {
 
 // status describes the quarantined records. running are the drain's partitions. It returns nil if the quarantine is empty,
 // and has no problem.
-func (q *quarantine) status(running []drain.PartitionStatus) *api.Quarantine {
+func (q *quarantine) status(running []status.PartitionStatus) *api.Quarantine {
 	if q == nil {
 		return nil
 	}
@@ -42,9 +42,9 @@ func (q *quarantine) status(running []drain.PartitionStatus) *api.Quarantine {
 	for _, s := range q.sets() {
 		records := s.count()
 		if s.isSent {
-			r := api.Retry{Partition: s.origin.String(), Records: records, State: drain.StateWaiting}
+			r := api.Retry{Partition: s.origin.String(), Records: records, State: status.StateWaiting}
 			id := q.retryLog(s).id
-			if i := slices.IndexFunc(running, func(p drain.PartitionStatus) bool { return p.Partition == id }); i >= 0 {
+			if i := slices.IndexFunc(running, func(p status.PartitionStatus) bool { return p.Partition == id }); i >= 0 {
 				r.State, r.Error = running[i].State, running[i].Reason
 			}
 			out.Retries = append(out.Retries, r)
@@ -109,7 +109,7 @@ func (q *quarantine) dismissLosses() error {
 // describeQuarantine adds the quarantined records to the status, and the progress of those that are sent again.
 func (o *Outbox) describeQuarantine(d *api.Document) {
 	here := o.quarantine.partitions()
-	var running []drain.PartitionStatus
+	var running []status.PartitionStatus
 	if o.Drain != nil && len(here) > 0 {
 		running = o.Drain.Status().Partitions
 	}

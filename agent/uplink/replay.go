@@ -15,6 +15,7 @@ import (
 	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/replay"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
@@ -58,7 +59,7 @@ func (o *Outbox) Replay(ctx context.Context, r api.ReplayRequest, report func(ap
 // replayPlan is what the gateways of a site can replay.
 type replayPlan struct {
 	partitions map[string][]metadata.PartitionID // by gateway
-	stored     map[string]replay.Stored          // by stream, with its orphaned logs
+	stored     map[string]status.Stored          // by stream, with its orphaned logs
 }
 
 // planReplay asks all gateways for their partitions. It returns an error unless each partition has one that replays it.
@@ -70,7 +71,7 @@ func (o *Outbox) planReplay(ctx context.Context, stream string) (*replayPlan, er
 	if err != nil {
 		return nil, err
 	}
-	plan := &replayPlan{map[string][]metadata.PartitionID{}, map[string]replay.Stored{}}
+	plan := &replayPlan{map[string][]metadata.PartitionID{}, map[string]status.Stored{}}
 	planned, failures := map[metadata.PartitionID]bool{}, map[string]error{}
 	for _, reply := range o.askReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
 		failures[reply.Gateway] = reply.Err
@@ -152,7 +153,7 @@ func (o *Outbox) ListReplayable(ctx context.Context, q api.ReplayableQuery) (all
 
 // checkStored returns an error if records of the requested range may have been deleted.
 func (p *replayPlan) checkStored(r api.ReplayRequest) error {
-	var all replay.Stored
+	var all status.Stored
 	for _, s := range p.stored {
 		all.Add(s)
 	}
@@ -191,11 +192,11 @@ func formatTime(t time.Time) string {
 }
 
 // replayAll has each gateway replay its partitions, and returns the sum of their results. If one fails, the others go on.
-func (o *Outbox) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) replay.Progress {
+func (o *Outbox) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) status.Progress {
 	gateways := slices.Sorted(maps.Keys(plan.partitions))
 	var mu sync.Mutex
-	parts := slices.Repeat([]replay.Progress{{Searching: true}}, len(gateways))
-	sum := func() (p replay.Progress) {
+	parts := slices.Repeat([]status.Progress{{Searching: true}}, len(gateways))
+	sum := func() (p status.Progress) {
 		mu.Lock()
 		defer mu.Unlock()
 		for _, part := range parts {
@@ -287,7 +288,7 @@ func (o *Outbox) replayHere(ctx context.Context, r api.ReplayRequest, report fun
 func (o *Outbox) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
 	patience := cmp.Or(o.config.Site.Timing.DrainAfter, controller.DefaultPolicy().DrainAfter)
 	for lastUp := time.Now(); retry.Sleep(ctx, api.ReplayInterval) == nil; {
-		if (linkedSink{o.sink, o}).Uplink().State == drain.UplinkUp {
+		if (linkedSink{o.sink, o}).Uplink().State == status.UplinkUp {
 			lastUp = time.Now()
 		}
 		if time.Since(lastUp) < patience {
@@ -313,7 +314,7 @@ func (o *Outbox) replaySource(p metadata.PartitionID) (s replay.Source, err erro
 		s.Target = live.Target
 	}
 	for _, live := range o.Drain.Status().Partitions {
-		if live.Partition == p && live.State == drain.StateStopped {
+		if live.Partition == p && live.State == status.StateStopped {
 			s.Stopped = live.Reason
 		}
 	}
@@ -322,7 +323,7 @@ func (o *Outbox) replaySource(p metadata.PartitionID) (s replay.Source, err erro
 }
 
 // whileReporting calls run. It reports the progress before that, in each status.ReplayInterval, and afterwards.
-func whileReporting(id string, progress func() replay.Progress, report func(api.ReplayProgress), run func()) {
+func whileReporting(id string, progress func() status.Progress, report func(api.ReplayProgress), run func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -362,7 +363,7 @@ type linkedSink struct {
 }
 
 // Uplink implements drain.Sink.
-func (s linkedSink) Uplink() drain.Uplink {
+func (s linkedSink) Uplink() status.Uplink {
 	u := s.Sink.Uplink()
 	markIfSilent(&u, s.outbox.network.Link(), time.Now())
 	return u

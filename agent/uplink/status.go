@@ -7,6 +7,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -32,7 +33,7 @@ func (o *Outbox) Dismiss() error {
 // UplinkState returns drain.Uplink.State.
 func (o *Outbox) UplinkState() string {
 	if o.Drain == nil {
-		return drain.UplinkNone
+		return status.UplinkNone
 	}
 	u := o.sink.Uplink()
 	markIfSilent(&u, o.network.Link(), time.Now())
@@ -51,14 +52,14 @@ func (o *Outbox) Quarantined() (records int64) {
 func (o *Outbox) LosesLarge() bool { return o.network.LosesLarge() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
-func (o *Outbox) uplinkStatus(now time.Time) (drain.Uplink, []api.Stream) {
-	out, drains := drain.Uplink{State: drain.UplinkNone}, map[metadata.PartitionID]drain.PartitionStatus{}
+func (o *Outbox) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
+	out, drains := status.Uplink{State: status.UplinkNone}, map[metadata.PartitionID]status.PartitionStatus{}
 	if o.Drain != nil {
 		s := o.Drain.Status()
 		out = s.Uplink
 		out.Kind = o.config.Uplink.Centre()
 		o.addLink(&out)
-		if out.State == drain.UplinkUp {
+		if out.State == status.UplinkUp {
 			out.LastError = "" // of a former connection
 		}
 		for _, p := range s.Partitions {
@@ -97,11 +98,11 @@ func (o *Outbox) streams() (all []metadata.StreamConfig) {
 	return all
 }
 
-func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]drain.PartitionStatus, now time.Time) api.Stream {
+func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]status.PartitionStatus, now time.Time) api.Stream {
 	out := api.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: api.Backlog{OldestSeconds: -1}, Partitions: []api.Partition{}}
 	for n := range c.Partitions {
 		id := metadata.PartitionID{Stream: c.Name, Partition: n}
-		p := api.Partition{Partition: n, Backlog: api.Backlog{OldestSeconds: -1}, PartitionStatus: drain.PartitionStatus{Cursor: -1}}
+		p := api.Partition{Partition: n, Backlog: api.Backlog{OldestSeconds: -1}, PartitionStatus: status.PartitionStatus{Cursor: -1}}
 		if log := o.store.Log(id); log != nil {
 			if d, ok := drains[id]; ok {
 				p.PartitionStatus = d

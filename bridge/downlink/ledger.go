@@ -18,6 +18,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -536,10 +537,10 @@ func (l *ledger) finishQuietly(e *tracked, state State, reason string) {
 	l.save(e)
 }
 
-func (l *ledger) newEvent(text string) *Event {
+func (l *ledger) newEvent(text string) *status.Event {
 	now, _ := l.d.now()
 	l.isChanged = true
-	return &Event{Text: human.OneLine(text), At: now.UnixMilli()}
+	return &status.Event{Text: human.OneLine(text), At: now.UnixMilli()}
 }
 
 func (l *ledger) noteGap(text string) {

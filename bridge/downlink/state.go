@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 )
 
 // TableName and TableBytes are the name and the size of Config.Table.
@@ -74,12 +75,12 @@ type checkpoint struct {
 	Unpinned int64            // retention may delete the records below this offset
 	Stale    int64            // retained commands below this offset are from an old image of the disk, and are not served
 	Last     map[int32]Origin // by partition upstream, since retention deletes the records that had them
-	Counts   Counts
+	Counts   status.Counts
 
-	LastRejection *Event `msgpack:"LastRefusal"`
-	LastFailure   *Event
-	LastHeldBack  *Event
-	LastGap       *Event
+	LastRejection *status.Event `msgpack:"LastRefusal"`
+	LastFailure   *status.Event
+	LastHeldBack  *status.Event
+	LastGap       *status.Event
 }
 
 // checkpoint returns the latest checkpoint that this gateway has.

@@ -8,7 +8,7 @@ import (
 )
 
 // countFinal adds a command with a final state to c.
-func countFinal(c *Counts, final State) {
+func countFinal(c *status.Counts, final State) {
 	switch final {
 	case Delivered:
 		c.Delivered++
@@ -22,14 +22,14 @@ func countFinal(c *Counts, final State) {
 }
 
 // Status returns the state of the downlink, or nil if there is no Source.
-func (d *Downlink) Status() *Status {
+func (d *Downlink) Status() *status.Downlink {
 	if d.c.Source == nil {
 		return nil
 	}
 	c, _ := d.checkpoint() // the reader reports the error
-	s := &Status{Counts: c.Counts, LastRejection: c.LastRejection, LastFailure: c.LastFailure, LastHeldBack: c.LastHeldBack, LastGap: c.LastGap}
+	s := &status.Downlink{Counts: c.Counts, LastRejection: c.LastRejection, LastFailure: c.LastFailure, LastHeldBack: c.LastHeldBack, LastGap: c.LastGap}
 	now, source := d.now()
-	for _, e := range []*Event{s.LastRejection, s.LastFailure, s.LastHeldBack, s.LastGap} {
+	for _, e := range []*status.Event{s.LastRejection, s.LastFailure, s.LastHeldBack, s.LastGap} {
 		if e != nil {
 			e.AgeSeconds = now.Sub(time.UnixMilli(e.At)).Abs().Seconds()
 		}
@@ -105,10 +105,3 @@ func (s *stalls) longest() (text string, seconds float64) {
 	}
 	return text, seconds
 }
-
-// These types are declared in package status, which clients of the admin API import.
-type (
-	Status = status.Downlink
-	Counts = status.Counts
-	Event  = status.Event
-)

@@ -3,6 +3,8 @@ package drain
 import (
 	"slices"
 	"time"
+
+	"cistern/bridge/status"
 )
 
 // A backlog is a sawtooth: it rises while a batch lingers or is in flight, and drops with the acknowledgment. On a slow
@@ -85,14 +87,14 @@ func (t *trend) hasRisen() bool {
 func (t *trend) staysHigh() bool { return t.lows[trendSpans].backlog > t.lows[trendSpans-2].backlog }
 
 // between returns the means between two moments.
-func between(from, to *totals) *Behind {
+func between(from, to *totals) *status.Behind {
 	seconds := to.at.Sub(from.at).Seconds()
 	var all time.Duration // more than that if several flows run
 	for a := range activities {
 		all += to.spent[a] - from.spent[a]
 	}
 	share := func(a activity) float64 { return float64(to.spent[a]-from.spent[a]) / float64(max(1, all)) }
-	return &Behind{
+	return &status.Behind{
 		InPerSecond:  float64(to.arrived-from.arrived) / seconds,
 		OutPerSecond: float64(to.acked-from.acked) / seconds,
 		InFlight:     (to.recordSeconds - from.recordSeconds) / seconds,
@@ -139,7 +141,7 @@ func (g *growth) sample(now time.Time, backlog, underway int64, waited time.Dura
 }
 
 // behind returns nil unless the backlog keeps growing.
-func (g *growth) behind() *Behind {
+func (g *growth) behind() *status.Behind {
 	for i := range g.trends {
 		if t := &g.trends[i]; t.growing {
 			from := &t.lows[1].totals // the first low may be from before a long idle time
@@ -260,10 +262,10 @@ func (p *partition) measure(now time.Time, hw int64) (backlog, underway int64, w
 
 // SampleBacklogs has to be called every few seconds for PartitionStatus.Behind. uplink is the state as the status shows it:
 // the caller may know of an outage that the sink has not noticed yet.
-func (d *Drainer) SampleBacklogs(uplink Uplink) {
+func (d *Drainer) SampleBacklogs(uplink status.Uplink) {
 	limiter := d.cfg.Limiter.Status()
 	isHeld := !limiter.Open || limiter.Ramping
-	isOutage := uplink.State != UplinkUp && d.cfg.Now().Sub(uplink.Since) >= minOutage
+	isOutage := uplink.State != status.UplinkUp && d.cfg.Now().Sub(uplink.Since) >= minOutage
 	d.mu.Lock()
 	all := slices.Clone(d.order)
 	d.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/status"
 )
 
 // load is a workload and a link. Times are seconds from the start.
@@ -68,7 +69,7 @@ func (l slowLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 func baseOffset(b []byte) int64 { return int64(binary.BigEndian.Uint64(b)) }
 
 // run runs the load in virtual time. It returns PartitionStatus.Behind of each second.
-func (l load) run(t *testing.T, seconds int) (all []*Behind) {
+func (l load) run(t *testing.T, seconds int) (all []*status.Behind) {
 	const step, valueBytes = 100 * time.Millisecond, 20
 	log, sink := newFakeLog(t, 0, 0), &fakeSink{traits: Traits{PreferredBytes: l.batch}}
 	log.fresh = true
@@ -115,9 +116,9 @@ func (l load) run(t *testing.T, seconds int) (all []*Behind) {
 			silentSince = time.Now()
 		}
 		if s%5 == 4 {
-			uplink := Uplink{State: UplinkUp}
+			uplink := status.Uplink{State: status.UplinkUp}
 			if time.Since(silentSince) >= 10*time.Second {
-				uplink = Uplink{State: UplinkDown, Since: silentSince}
+				uplink = status.Uplink{State: status.UplinkDown, Since: silentSince}
 			}
 			d.SampleBacklogs(uplink)
 		}
@@ -159,11 +160,11 @@ func TestKeepingUpIsNoWarning(t *testing.T) {
 
 func TestFallingBehind(t *testing.T) {
 	const large = 64 << 10
-	awaiting := func(b *Behind) float64 { return b.AwaitingAck }
+	awaiting := func(b *status.Behind) float64 { return b.AwaitingAck }
 	for name, test := range map[string]struct {
 		load
-		within int                   // seconds; from then on the warning has to stay
-		share  func(*Behind) float64 // has to be the largest part of the time
+		within int                          // seconds; from then on the warning has to stay
+		share  func(*status.Behind) float64 // has to be the largest part of the time
 	}{
 		"window":                   {load{in: steady(100), out: steady(1e5), roundTrip: time.Second}, 30, awaiting},
 		"bandwidth":                {load{in: steady(100), out: steady(50), batch: large}, 60, awaiting},
@@ -174,8 +175,8 @@ func TestFallingBehind(t *testing.T) {
 		"recurring bursts":         {load{in: func(s int) int { return during(0, 5, 1000, 0)(s % 40) }, out: steady(80), batch: 4 << 10}, 330, awaiting},
 		"polling every 10 s":       {load{in: func(s int) int { return during(0, 1, 1000, 0)(s % 10) }, out: steady(30), batch: 2 << 10}, 70, awaiting},
 		"polling every 20 s":       {load{in: func(s int) int { return during(0, 1, 1000, 0)(s % 20) }, out: steady(30), batch: 2 << 10}, 130, awaiting},
-		"rate limit":               {load{in: steady(100), out: steady(1e5), limit: 1000}, 30, func(b *Behind) float64 { return b.Paced }},
-		"slow disk":                {load{in: steady(100), out: steady(1e5), read: 250 * time.Millisecond}, 35, func(b *Behind) float64 { return b.Preparing }},
+		"rate limit":               {load{in: steady(100), out: steady(1e5), limit: 1000}, 30, func(b *status.Behind) float64 { return b.Paced }},
+		"slow disk":                {load{in: steady(100), out: steady(1e5), read: 250 * time.Millisecond}, 35, func(b *status.Behind) float64 { return b.Preparing }},
 		"wrong clock": {load{in: steady(100), out: steady(50), config: Config{Now: func() time.Time {
 			return time.Now().AddDate(0, 0, -time.Now().Second()/7)
 		}}}, 30, awaiting},

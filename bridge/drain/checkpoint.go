@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
@@ -32,7 +33,7 @@ type checkpoint struct {
 	Paused  bool    `msgpack:"paused,omitempty"`
 	Counts  Tallies `msgpack:"n"`
 	// Times is stored for the status: after a restart the centre may be down.
-	Times Times `msgpack:"times,omitempty"`
+	Times status.Times `msgpack:"times,omitempty"`
 
 	Live  flowRecord   `msgpack:"live"`
 	Older []flowRecord `msgpack:"-"` // ranges, oldest first

@@ -13,6 +13,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/bridge/status"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -230,7 +231,7 @@ func TestMeter(t *testing.T) {
 		m.add(start.Add(time.Duration(s)*time.Second), 5, 50)
 	}
 	now := start.Add(30 * time.Second)
-	if got := m.read(now); got != (Throughput{Records: 150, Bytes: 1500, RecordsPerSecond: 5, BytesPerSecond: 50}) {
+	if got := m.read(now); got != (status.Throughput{Records: 150, Bytes: 1500, RecordsPerSecond: 5, BytesPerSecond: 50}) {
 		t.Errorf("after 30 seconds: got %+v, want 5 records/s", got)
 	}
 	if got := m.read(now.Add(15 * time.Second)); got.RecordsPerSecond != 2.5 {

@@ -11,6 +11,7 @@ import (
 
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -61,7 +62,7 @@ type Config struct {
 
 	// OnUnproven is called before records are sent that may arrive twice, or after newer ones: see AddUnproven. The flow waits
 	// for it. The same records may be reported again. It may be nil.
-	OnUnproven func(Unproven)
+	OnUnproven func(status.Unproven)
 
 	Logger *slog.Logger     // nil: slog.Default
 	Now    func() time.Time // nil: time.Now
@@ -80,7 +81,7 @@ func (c Config) withDefaults() Config {
 		c.CodecOf = func(string) metadata.Codec { return metadata.CodecNone }
 	}
 	if c.OnUnproven == nil {
-		c.OnUnproven = func(Unproven) {}
+		c.OnUnproven = func(status.Unproven) {}
 	}
 	if c.AwaitsOlder == nil {
 		c.AwaitsOlder = func(metadata.PartitionID) bool { return false }

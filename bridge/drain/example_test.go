@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -36,7 +37,7 @@ func (printSink) Send(b []byte, _ *batch.Header, _ int32, done func(upstreamOffs
 }
 
 func (printSink) Run(ctx context.Context) error { <-ctx.Done(); return nil }
-func (printSink) Uplink() drain.Uplink          { return drain.Uplink{} }
+func (printSink) Uplink() status.Uplink         { return status.Uplink{} }
 func (printSink) RetryNow()                     {}
 func (printSink) Traits() drain.Traits          { return drain.Traits{Unnumbered: true} }
 func (printSink) Target() string                { return "stdout" }

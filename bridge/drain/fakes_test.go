@@ -14,6 +14,7 @@ import (
 
 	"cistern/bridge/drain/lease"
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -237,10 +238,10 @@ type fakeSender struct {
 }
 
 func (s *fakeSink) Run(ctx context.Context) error { <-ctx.Done(); return nil }
-func (s *fakeSink) Uplink() Uplink {
+func (s *fakeSink) Uplink() status.Uplink {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Uplink{State: UplinkUp, Ups: s.ups}
+	return status.Uplink{State: status.UplinkUp, Ups: s.ups}
 }
 func (s *fakeSink) RetryNow()      {}
 func (s *fakeSink) Target() string { return "t/0" }

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 	"sync"
+
+	"cistern/bridge/status"
 )
 
 // Names of fallbacks. docs/hosted.md has a row for each.
@@ -23,7 +25,7 @@ const (
 // Fallbacks has the fallbacks that a sink has had to use. The zero value is ready, and allows concurrent calls.
 type Fallbacks struct {
 	mu  sync.Mutex
-	all map[string]Fallback
+	all map[string]status.Fallback
 }
 
 // Set adds a fallback, or replaces the one with the same name and subject, such as a topic. It reports whether
@@ -32,11 +34,11 @@ func (f *Fallbacks) Set(name, subject, detail string) (isNew bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.all == nil {
-		f.all = map[string]Fallback{}
+		f.all = map[string]status.Fallback{}
 	}
 	key := name + " " + subject
 	_, isKnown := f.all[key]
-	f.all[key] = Fallback{Name: name, Detail: detail}
+	f.all[key] = status.Fallback{Name: name, Detail: detail}
 	return !isKnown
 }
 
@@ -48,7 +50,7 @@ func (f *Fallbacks) Clear(name, subject string) {
 }
 
 // List returns the fallbacks, sorted by name and subject.
-func (f *Fallbacks) List() (list []Fallback) {
+func (f *Fallbacks) List() (list []status.Fallback) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, key := range slices.Sorted(maps.Keys(f.all)) {

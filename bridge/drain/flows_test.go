@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/status"
 )
 
 var liveFirst = Config{Order: OrderLiveFirst}
@@ -170,7 +171,7 @@ func TestPause(t *testing.T) {
 		log.grow(t, 1)
 		time.Sleep(time.Hour)
 		wantBases(t, "while paused", b.sink.take())
-		if s := b.Status().Partitions[0]; s.State != StatePaused || !s.Paused || s.Cursor != 10 {
+		if s := b.Status().Partitions[0]; s.State != status.StatePaused || !s.Paused || s.Cursor != 10 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		b.stop()
@@ -295,11 +296,11 @@ func TestSkipRanges(t *testing.T) {
 
 // TestStatusText: the kind of a flow is a word in JSON.
 func TestStatusText(t *testing.T) {
-	b, err := json.Marshal(FlowStatus{Kind: Backfill, To: 5})
+	b, err := json.Marshal(status.FlowStatus{Kind: Backfill, To: 5})
 	if err != nil || !strings.Contains(string(b), `"kind":"backfill"`) {
 		t.Errorf("got %s, %v; want the kind \"backfill\"", b, err)
 	}
-	var f FlowStatus
+	var f status.FlowStatus
 	if err := json.Unmarshal(b, &f); err != nil || f.Kind != Backfill {
 		t.Errorf("decoded: got %+v, %v", f, err)
 	}
@@ -315,7 +316,7 @@ func TestLimiterOutage(t *testing.T) {
 		b := startDrainWith(t, log, nil, Tenure{}, c)
 		time.Sleep(time.Hour)
 		wantBases(t, "outside the schedule", b.sink.take())
-		if s := b.Status(); s.Partitions[0].State != StatePaced || s.Uplink.Pacing.Open {
+		if s := b.Status(); s.Partitions[0].State != status.StatePaced || s.Uplink.Pacing.Open {
 			t.Errorf("unexpected status %+v", s)
 		}
 		time.Sleep(time.Hour + time.Minute)

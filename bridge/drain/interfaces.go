@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/lease"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -64,7 +65,7 @@ type Sink interface {
 	// Opening.Locate, which sets the cursor. The sink itself only reads the cursor.
 	Open(ctx context.Context, p metadata.PartitionID, c *Cursor, opening Opening) (Sender, error)
 	// Uplink returns the state of the connection.
-	Uplink() Uplink
+	Uplink() status.Uplink
 	// RetryNow ends a back-off: the sink tries to connect now.
 	RetryNow()
 }
@@ -192,7 +193,7 @@ type Traits struct {
 	// Codecs are the codecs that the centre reads, the best first; nil: all, as far as is known.
 	Codecs []metadata.Codec
 	// Times describes how the centre treats the timestamps of records.
-	Times Times
+	Times status.Times
 	// ClockAhead is the gateway's time minus the centre's; 0: not known. Limits of times count from the centre's time.
 	ClockAhead time.Duration
 	// Remembers is how long the centre recognises records that a producer sends again, counted from the

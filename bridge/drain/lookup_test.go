@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/status"
 )
 
 // These tests tell stories with the model's broker. The model itself checks that nothing is lost, and that duplicates are reported.
@@ -389,8 +390,8 @@ func TestScanKeepsToLimiter(t *testing.T) {
 		s.broker.mu.Lock()
 		fetched := s.broker.fetched
 		s.broker.mu.Unlock()
-		if state := s.current().drainer.Status().Partitions[0].State; fetched > 0 || state != StatePaced {
-			t.Errorf("outside the schedule: got state %s after %d bytes, want %s and none", state, fetched, StatePaced)
+		if state := s.current().drainer.Status().Partitions[0].State; fetched > 0 || state != status.StatePaced {
+			t.Errorf("outside the schedule: got state %s after %d bytes, want %s and none", state, fetched, status.StatePaced)
 		}
 		s.sleep(time.Hour)
 		s.finish(0, 100)

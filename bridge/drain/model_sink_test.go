@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/lease"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -39,8 +40,8 @@ func (s *modelSink) Run(ctx context.Context) error {
 	s.renewals.Wait()
 	return nil
 }
-func (s *modelSink) Uplink() Uplink { return Uplink{State: UplinkUp} }
-func (s *modelSink) RetryNow()      {}
+func (s *modelSink) Uplink() status.Uplink { return status.Uplink{State: status.UplinkUp} }
+func (s *modelSink) RetryNow()             {}
 
 // The goroutines of a gateway pause for different times before they call the broker, so that they do it in a fixed order.
 const (

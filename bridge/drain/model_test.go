@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/status"
 	"cistern/gossip/base/invariant"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -317,7 +318,7 @@ func (s *simulation) startWithLimit(limit int64) {
 }
 
 // noteUnproven implements Config.OnUnproven.
-func (g *simGateway) noteUnproven(u Unproven) {
+func (g *simGateway) noteUnproven(u status.Unproven) {
 	s := g.w
 	s.logf("g%d reports offsets %d to %d: %s", g.sink.number, u.First, u.Last, u.Doubt)
 	s.traceMu.Lock()
@@ -613,7 +614,7 @@ func (s *simulation) drainRemaining() error {
 			}
 		}
 		p := n.drainer.Status().Partitions[0]
-		if p.Cursor == n.view.HighWatermark() && len(p.Flows) == 1 && p.State == StateIdle {
+		if p.Cursor == n.view.HighWatermark() && len(p.Flows) == 1 && p.State == status.StateIdle {
 			s.end(n, false)
 			return nil
 		}

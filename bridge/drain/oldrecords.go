@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain/lease"
+	"cistern/bridge/status"
 )
 
 // OldLinger is how long a flow keeps a sender for old records while it has none to send.
@@ -78,7 +79,7 @@ func (a *attempt) mustLeaveOldSender() bool {
 }
 
 // Wait implements Waiter.
-func (f *flow) Wait(reason string) { f.setState(StateWaiting, reason) }
+func (f *flow) Wait(reason string) { f.setState(status.StateWaiting, reason) }
 
 // Mark returns the flow's position for its lease at the centre.
 func (c *Cursor) Mark() lease.Mark {

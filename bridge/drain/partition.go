@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
@@ -64,7 +65,7 @@ type partition struct {
 	checked   int64        // Drainer.requestedChecks at the last check of the centre; -1: not checked yet
 	putFailed bool         // the last PutSync failed: the stored record may be the old or the new one
 	notified  int64        // the offset of the last call of OnCursor
-	times     Times        // the record's
+	times     status.Times // the record's
 	running   bool
 	growth    growth
 }
@@ -260,5 +261,5 @@ func (p *partition) isDue(requestedChecks int64) bool {
 	defer p.mu.Unlock()
 	mustCheck := p.checked < requestedChecks && p.log.StartOffset() < p.log.HighWatermark()
 	hasWork := s.Lag > 0 || mustCheck
-	return hasWork && severity[s.State] < severity[StateStopped] && !s.Paused
+	return hasWork && severity[s.State] < severity[status.StateStopped] && !s.Paused
 }

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -91,8 +92,8 @@ func TestMend(t *testing.T) {
 			b := startDamagedDrain(t, r, r)
 			wantBases(t, "before the lost records", b.answerAll(), 0, 10)
 			s := b.Status().Partitions[0]
-			if s.State != StateMending || !strings.Contains(s.Reason, "records 20 to 29") || s.Missed != 0 {
-				t.Fatalf("got state %q, reason %q and %d missed records, want %q and none", s.State, s.Reason, s.Missed, StateMending)
+			if s.State != status.StateMending || !strings.Contains(s.Reason, "records 20 to 29") || s.Missed != 0 {
+				t.Fatalf("got state %q, reason %q and %d missed records, want %q and none", s.State, s.Reason, s.Missed, status.StateMending)
 			}
 			r.grow(t, 1) // new records are no reason to read again
 			synctest.Wait()
@@ -108,7 +109,7 @@ func TestMend(t *testing.T) {
 			if waited := time.Since(before); notify && waited > 0 {
 				t.Errorf("the flow went on after %s, want at once", waited)
 			}
-			if s := b.Status().Partitions[0]; s.State != StateIdle || s.Missed != 0 || s.Cursor != 70 {
+			if s := b.Status().Partitions[0]; s.State != status.StateIdle || s.Missed != 0 || s.Cursor != 70 {
 				t.Errorf("unexpected status %+v", s)
 			}
 		})
@@ -168,7 +169,7 @@ func TestMendFails(t *testing.T) {
 		if r.reads > 15 {
 			t.Errorf("%d reads in ten seconds, want at most 15", r.reads)
 		}
-		if s := b.Status().Partitions[0]; s.State != StateMending || s.Missed != 0 {
+		if s := b.Status().Partitions[0]; s.State != status.StateMending || s.Missed != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		r.setStates(repair.Repaired, true)
@@ -200,7 +201,7 @@ func TestMendSkip(t *testing.T) {
 			t.Fatalf("Skip: got %+v, %v; want 10 records", s, err)
 		}
 		wantBases(t, "skipped", b.answerAll(), 30, 40, 50)
-		if st := b.Status().Partitions[0]; st.State != StateMending || st.Skipped != 10 || st.Missed != 0 {
+		if st := b.Status().Partitions[0]; st.State != status.StateMending || st.Skipped != 10 || st.Missed != 0 {
 			t.Errorf("unexpected status %+v", st)
 		}
 	})
@@ -233,8 +234,8 @@ func TestUnreadableRecords(t *testing.T) {
 			wantBases(t, "before the unreadable records", b.answerAll(), 0, 10)
 			time.Sleep(time.Hour)
 			wantBases(t, "an hour later", b.answerAll())
-			if s := b.Status().Partitions[0]; s.State != StateMending || !strings.Contains(s.Reason, "records 20 to 29") {
-				t.Fatalf("got state %q and reason %q, want %q and the offsets", s.State, s.Reason, StateMending)
+			if s := b.Status().Partitions[0]; s.State != status.StateMending || !strings.Contains(s.Reason, "records 20 to 29") {
+				t.Fatalf("got state %q and reason %q, want %q and the offsets", s.State, s.Reason, status.StateMending)
 			}
 			if name == "disk recovers" {
 				r.setStates(repair.Repaired, false)

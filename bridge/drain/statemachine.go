@@ -11,6 +11,7 @@ import (
 
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -150,22 +151,22 @@ func (f *flow) setState(state, reason string) {
 		f.view.since = f.d.cfg.Now()
 	}
 	f.view.State, f.view.Reason = state, reason
-	if state == StateRetrying || state == StateStopped {
+	if state == status.StateRetrying || state == status.StateStopped {
 		f.view.FailedAt, f.view.failure = f.d.cfg.Now(), reason
 		f.growth.failedAt, f.growth.failure = time.Now(), reason
 	}
 	f.mu.Unlock()
 	switch {
-	case state == StateDraining || state == StateIdle || state == StatePaced:
+	case state == status.StateDraining || state == status.StateIdle || state == status.StatePaced:
 		f.logged = ""
 		return
 	case reason == "" || reason == f.logged:
 		return
-	case state == StateStopped:
+	case state == status.StateStopped:
 		f.logger.Error("drain stopped", "flow", f.kind, "reason", reason)
-	case state == StateRetrying:
+	case state == status.StateRetrying:
 		f.logger.Info("drain tries again", "flow", f.kind, "reason", reason)
-	case state == StateWaiting:
+	case state == status.StateWaiting:
 		f.logger.Info("drain waits", "flow", f.kind, "reason", reason)
 	default:
 		f.logger.Warn("drain waits", "flow", f.kind, "reason", reason)
@@ -177,13 +178,13 @@ func (f *flow) setState(state, reason string) {
 func (p *partition) stateOf(f *flow, i int) string {
 	switch {
 	case p.paused:
-		return StatePaused
+		return status.StatePaused
 	case !p.running:
-		return StateOff
+		return status.StateOff
 	case f.kind == Backfill && i > 0: // ranges run one at a time
-		return StateWaiting
+		return status.StateWaiting
 	case f.kind == Live && i > 0 && p.isStrict(): // the live flow runs after the ranges
-		return StateWaiting
+		return status.StateWaiting
 	}
 	return f.view.State
 }
@@ -348,7 +349,7 @@ func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 		f.senders.predecessor = f.cursor.Producer
 		f.expectLateRequests() // requests of the gateway that drained before
 	}
-	f.view.State, f.view.since = StateConnecting, p.d.cfg.Now()
+	f.view.State, f.view.since = status.StateConnecting, p.d.cfg.Now()
 	if f.cursor.Target.Topic != "" {
 		f.view.target = f.cursor.Target.String()
 	}
@@ -374,7 +375,7 @@ func (f *flow) run(ctx context.Context) bool {
 	for ctx.Err() == nil {
 		f.awaitOlderLogs(ctx)
 		retryNow := f.d.retrySignal()
-		f.setState(StateConnecting, "")
+		f.setState(status.StateConnecting, "")
 		f.noteRetrying()
 		err := f.attempt(ctx)
 		f.noteRetrying()
@@ -413,7 +414,7 @@ func (f *flow) awaitFirst(ctx context.Context) {
 	moved, cancel := f.log.Watch()
 	defer cancel()
 	for f.log.HighWatermark() == 0 {
-		f.setState(StateIdle, "")
+		f.setState(status.StateIdle, "")
 		select {
 		case <-ctx.Done():
 			return
@@ -437,9 +438,9 @@ func (f *flow) awaitOlderLogs(ctx context.Context) {
 		f.d.mu.Unlock()
 		switch {
 		case f.d.isOlderLogDue(f.id):
-			f.setState(StateWaiting, "")
+			f.setState(status.StateWaiting, "")
 		case f.d.cfg.AwaitsOlder(f.id):
-			f.setState(StateWaiting, "the site drains older, orphaned records of this stream first")
+			f.setState(status.StateWaiting, "the site drains older, orphaned records of this stream first")
 		default:
 			return
 		}
@@ -455,7 +456,7 @@ func (f *flow) awaitOlderLogs(ctx context.Context) {
 // awaitLimiter waits until the limiter is open.
 func (f *flow) awaitLimiter(ctx context.Context) {
 	const pollInterval = time.Second
-	f.setState(StatePaced, "")
+	f.setState(status.StatePaced, "")
 	f.publish()
 	for !f.d.cfg.Limiter.Status().Open && retry.Sleep(ctx, pollInterval) == nil {
 	}
@@ -524,16 +525,16 @@ func (f *flow) planRetry(err error) time.Duration {
 	switch kind := KindOf(err); {
 	case kind == Misplaced || kind == Forgotten:
 		if f.rejection.add(f.cursor.Position, kind); f.rejection.isFinal() {
-			f.setState(StateStopped, fmt.Sprintf("the centre refuses the sequence number at offset %d again, although the position is correct; another gateway may use the same producer id, for example one with a copied card: %v", f.cursor.Position, err))
+			f.setState(status.StateStopped, fmt.Sprintf("the centre refuses the sequence number at offset %d again, although the position is correct; another gateway may use the same producer id, for example one with a copied card: %v", f.cursor.Position, err))
 			return StoppedRetry
 		}
-		f.setState(StateRetrying, reasonText(err))
+		f.setState(status.StateRetrying, reasonText(err))
 		return f.d.jitter(&f.backoff)
 	case kind == Denied:
-		f.setState(StateStopped, reasonText(err))
+		f.setState(status.StateStopped, reasonText(err))
 		return f.refusedRun.pause()
 	default:
-		f.setState(StateRetrying, reasonText(err))
+		f.setState(status.StateRetrying, reasonText(err))
 		return f.d.jitter(&f.backoff)
 	}
 }
@@ -684,7 +685,7 @@ func (a *attempt) run(ctx context.Context) error {
 // after its election.
 func (a *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) error {
 	for a.next > a.log.HighWatermark() {
-		a.setState(StateIdle, "")
+		a.setState(status.StateIdle, "")
 		select {
 		case <-moved:
 		case <-ctx.Done():
@@ -697,15 +698,15 @@ func (a *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) erro
 func (a *attempt) showState() {
 	switch {
 	case len(a.flights) > 0:
-		a.setState(StateDraining, a.split.note)
+		a.setState(status.StateDraining, a.split.note)
 	case a.request.granted() != nil:
-		a.setState(StatePaced, "")
+		a.setState(status.StatePaced, "")
 	case a.mending.reason != "":
-		a.setState(StateMending, a.mending.reason)
+		a.setState(status.StateMending, a.mending.reason)
 	case a.next < a.highWatermark():
-		a.setState(StateDraining, a.split.note)
+		a.setState(status.StateDraining, a.split.note)
 	default:
-		a.setState(StateIdle, "")
+		a.setState(status.StateIdle, "")
 	}
 	a.publish()
 }

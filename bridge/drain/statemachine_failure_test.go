@@ -14,6 +14,7 @@ import (
 
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -290,17 +291,17 @@ func (d *delivery) checkTimes(t *testing.T, own map[int64]int64) (replaced int) 
 func TestTimes(t *testing.T) {
 	const day = 24 * time.Hour
 	for name, c := range map[string]struct {
-		traits      Times
+		traits      status.Times
 		refuses     time.Duration // age from which on records are refused
 		ahead       time.Duration // error of the clock when the records were stored; the centre refuses times in the future
 		least, most int           // number of records with the header
 		refusals    int
 	}{
 		"unchanged":                       {},
-		"replaced":                        {traits: Times{Replaced: true}, least: 480, most: 480},
-		"deleted by age":                  {traits: Times{AgeMax: 7 * day}, least: 310, most: 330},
+		"replaced":                        {traits: status.Times{Replaced: true}, least: 480, most: 480},
+		"deleted by age":                  {traits: status.Times{AgeMax: 7 * day}, least: 310, most: 330},
 		"refused by age":                  {refuses: 7 * day, least: 310, most: 370, refusals: 10},
-		"refused by age, limit known":     {traits: Times{AgeMax: 7 * day}, refuses: 7 * day, least: 310, most: 330},
+		"refused by age, limit known":     {traits: status.Times{AgeMax: 7 * day}, refuses: 7 * day, least: 310, most: 330},
 		"refused for times in the future": {ahead: 30 * day, least: 480, most: 480, refusals: 5},
 	} {
 		for _, merged := range []bool{false, true} {
@@ -357,7 +358,7 @@ func TestUnsetClock(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: 7 * 24 * time.Hour}}}}
+			c := Config{Sink: &fakeSink{traits: Traits{Times: status.Times{AgeMax: 7 * 24 * time.Hour}}}}
 			c.Shaper = rebatch.New(rebatch.Config{BootAt: func(string) (int64, bool) { return booted, known }})
 			b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Tenure{}, c)
 			d := b.deliver(t, func([]byte) error { return nil })
@@ -372,7 +373,7 @@ func TestUnsetClock(t *testing.T) {
 // TestTimeAtLimiter: a piece with new timestamps gets newer ones after it has waited at the limiter.
 func TestTimeAtLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := Config{Sink: &fakeSink{traits: Traits{Times: Times{AgeMax: time.Minute}}}}
+		c := Config{Sink: &fakeSink{traits: Traits{Times: status.Times{AgeMax: time.Minute}}}}
 		c.Limiter, c.Now = nightLimiter(t)
 		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, c)
 		time.Sleep(2 * time.Hour)
@@ -448,7 +449,7 @@ func TestRefusedRun(t *testing.T) {
 		}
 		for more := range 5 {
 			refuse()
-			if s := b.Status().Partitions[0]; len(q.batches) != RefusedRunMax+more || s.State != StateStopped {
+			if s := b.Status().Partitions[0]; len(q.batches) != RefusedRunMax+more || s.State != status.StateStopped {
 				t.Fatalf("%d quarantined batches, want %d; status %+v", len(q.batches), RefusedRunMax+more, s)
 			}
 			time.Sleep(DeniedRetry)
@@ -598,7 +599,7 @@ func TestFullQuarantine(t *testing.T) {
 		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
 			fail(sent, refusal("INVALID_RECORD"))
 		}
-		if s := b.Status().Partitions[0]; s.State != StateStopped || !strings.Contains(s.Reason, "expects no quarantined batch") {
+		if s := b.Status().Partitions[0]; s.State != status.StateStopped || !strings.Contains(s.Reason, "expects no quarantined batch") {
 			t.Errorf("unexpected status %+v", s)
 		}
 		if d := b.deliver(t, func([]byte) error { return nil }); !slices.Equal(d.offsets(), numbers(0, 30)) {

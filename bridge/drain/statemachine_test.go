@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/bridge/status"
 )
 
 // TestWindow: one batch is in flight until the first answer, then five. After a failure no batch is sent until all answers
@@ -140,7 +142,7 @@ func TestUnwritableState(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 3), state)
 		time.Sleep(time.Minute)
 		wantBases(t, "while writes fail", b.sink.take())
-		if s := b.Status().Partitions[0]; s.State != StateRetrying || !strings.Contains(s.Reason, "read-only") {
+		if s := b.Status().Partitions[0]; s.State != status.StateRetrying || !strings.Contains(s.Reason, "read-only") {
 			t.Errorf("unexpected status %+v", s)
 		}
 		state.setError(nil)
@@ -160,7 +162,7 @@ func TestHighWatermark(t *testing.T) {
 		wantBases(t, "below the high watermark", second, 10)
 		b.answer(second)
 		wantBases(t, "at the high watermark", b.sink.take())
-		if s := b.Status().Partitions[0]; s.State != StateIdle || s.Lag != 0 {
+		if s := b.Status().Partitions[0]; s.State != status.StateIdle || s.Lag != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		log.setHighWatermark(30)
@@ -254,8 +256,8 @@ func TestRefusalOfFormerTargetIsForgotten(t *testing.T) {
 		b.sink.mu.Unlock()
 		time.Sleep(BackoffMax)
 		refuse()
-		if s := b.Status().Partitions[0]; s.State != StateRetrying {
-			t.Errorf("got state %q, want %q", s.State, StateRetrying)
+		if s := b.Status().Partitions[0]; s.State != status.StateRetrying {
+			t.Errorf("got state %q, want %q", s.State, status.StateRetrying)
 		}
 	})
 }
@@ -268,8 +270,8 @@ func TestRetryNow(t *testing.T) {
 		for range 3 {
 			fail(b.sink.take(), &Error{Kind: Denied, Err: errors.New("no permission")})
 			synctest.Wait()
-			if s := b.Status().Partitions[0]; s.State != StateStopped {
-				t.Fatalf("got state %q, want %q", s.State, StateStopped)
+			if s := b.Status().Partitions[0]; s.State != status.StateStopped {
+				t.Fatalf("got state %q, want %q", s.State, status.StateStopped)
 			}
 			start := time.Now()
 			b.RetryNow()

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
@@ -19,8 +20,8 @@ func TransferTime(bytes int, bytesPerSecond float64) time.Duration {
 
 // Status is the state of the whole drain.
 type Status struct {
-	Uplink         Uplink
-	Partitions     []PartitionStatus // in the order in which they were added
+	Uplink         status.Uplink
+	Partitions     []status.PartitionStatus // in the order in which they were added
 	BufferBytes    int
 	BufferBytesMax int
 }
@@ -44,14 +45,14 @@ func (d *Drainer) Status() Status {
 
 // severity orders states: a partition has the worst of its flows' states.
 var severity = map[string]int{
-	StateOff: 0, StateIdle: 1, StateWaiting: 2, StateDraining: 3, StatePaced: 4, StateConnecting: 5, StateRetrying: 6, StateMending: 7, StateStopped: 8,
+	status.StateOff: 0, status.StateIdle: 1, status.StateWaiting: 2, status.StateDraining: 3, status.StatePaced: 4, status.StateConnecting: 5, status.StateRetrying: 6, status.StateMending: 7, status.StateStopped: 8,
 }
 
-func (p *partition) status(now time.Time) PartitionStatus {
+func (p *partition) status(now time.Time) status.PartitionStatus {
 	hw := p.log.HighWatermark()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := PartitionStatus{Partition: p.id, Cursor: p.lowest(), Target: p.live.view.target, Paused: p.paused,
+	s := status.PartitionStatus{Partition: p.id, Cursor: p.lowest(), Target: p.live.view.target, Paused: p.paused,
 		Quarantined: p.counts.Quarantined.Records, Missed: p.counts.Gaps.Records, Skipped: p.counts.Skipped.Records,
 		Retimed: p.counts.Retimed.Records, Abandoned: p.counts.Abandoned.Records, Resent: p.resent.Load(), Throughput: p.meter.read(now),
 		ProducerID: p.live.view.producer, Times: p.times, Behind: p.growth.behind()}
@@ -66,7 +67,7 @@ func (p *partition) status(now time.Time) PartitionStatus {
 			v.To = -1
 		}
 		v.State = p.stateOf(f, i)
-		if v.Reason == "" && (v.State == StateConnecting || v.State == StateDraining) {
+		if v.Reason == "" && (v.State == status.StateConnecting || v.State == status.StateDraining) {
 			v.Reason = f.view.failure
 		}
 		if s.State == "" || severity[v.State] > severity[s.State] {
@@ -82,7 +83,7 @@ func (p *partition) status(now time.Time) PartitionStatus {
 }
 
 // setTimes updates the partition's Times for the status.
-func (p *partition) setTimes(t Times) {
+func (p *partition) setTimes(t status.Times) {
 	p.mu.Lock()
 	p.times = t
 	p.mu.Unlock()
@@ -110,7 +111,7 @@ func (f *flow) show() {
 
 // flowView is the part of a flow that the status shows.
 type flowView struct {
-	FlowStatus
+	status.FlowStatus
 	failure  string // Reason of FailedAt
 	since    time.Time
 	target   string

@@ -3,6 +3,8 @@ package drain
 import (
 	"sync"
 	"time"
+
+	"cistern/bridge/status"
 )
 
 // A rate is the average over the last rateSpans whole spans. It is steady even if a slow link sends only one large
@@ -15,7 +17,7 @@ const (
 // meter counts sent records and bytes, in total and per span of time.
 type meter struct {
 	mu    sync.Mutex
-	total Throughput
+	total status.Throughput
 	spans [rateSpans + 1]span // the running one included
 }
 
@@ -35,7 +37,7 @@ func (m *meter) add(now time.Time, records, bytes int64) {
 	s.bytes += bytes
 }
 
-func (m *meter) read(now time.Time) Throughput {
+func (m *meter) read(now time.Time) status.Throughput {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var records, bytes, oldest int64

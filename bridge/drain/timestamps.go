@@ -9,6 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
@@ -51,7 +52,7 @@ type timeRejection struct {
 	reported   *TimeLimits   // Error.TimeLimits
 }
 
-func limitsOf(t Times) TimeLimits { return TimeLimits{Age: t.AgeMax, Ahead: t.AheadMax} }
+func limitsOf(t status.Times) TimeLimits { return TimeLimits{Age: t.AgeMax, Ahead: t.AheadMax} }
 
 // kept returns the timestamps that records keep. now is upstream's time.
 func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
@@ -206,9 +207,9 @@ const (
 var retimedMu sync.Mutex
 
 // LoadRetimed returns the counts in a gateway's own state. Counts that can't be decoded are zero.
-func LoadRetimed(state State) (r Retimed) {
+func LoadRetimed(state State) (r status.Retimed) {
 	if err := msgpack.Unmarshal(state.Get(retimedKey), &r); err != nil {
-		return Retimed{}
+		return status.Retimed{}
 	}
 	return r
 }

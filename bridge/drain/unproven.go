@@ -9,33 +9,34 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
 // Values of Doubt. They are stored, and part of the status.
 const (
 	// DoubtUnknown: a lookup could not find out whether upstream has the records, so they were sent again.
-	DoubtUnknown Doubt = "unknown"
+	DoubtUnknown status.Doubt = "unknown"
 	// DoubtOrphaned: the records are at the end of an orphaned replica. Its previous site may have stored them again at
 	// other offsets, or may drain them with another producer id.
-	DoubtOrphaned Doubt = "orphaned"
+	DoubtOrphaned status.Doubt = "orphaned"
 	// DoubtParked: the records were parked when the gateway changed its site or name. A leader of the previous site may
 	// already have them, from this disk or from a copy of it.
-	DoubtParked Doubt = "parked"
+	DoubtParked status.Doubt = "parked"
 	// DoubtResent: upstream had lost the records, and already had newer ones when they were sent again.
-	DoubtResent Doubt = "resent"
+	DoubtResent status.Doubt = "resent"
 	// DoubtRecreated: batches for a deleted topic have reached its successor. Records that are sent again there have another
 	// producer id.
-	DoubtRecreated Doubt = "topic_recreated"
+	DoubtRecreated status.Doubt = "topic_recreated"
 )
 
 // isLike reports whether two ranges differ only in their offsets.
-func isLike(u, o Unproven) bool {
+func isLike(u, o status.Unproven) bool {
 	return u.Stream == o.Stream && u.Partition == o.Partition && u.Doubt == o.Doubt
 }
 
 // touches reports whether two ranges are alike, and have no record between them.
-func touches(u, o Unproven) bool {
+func touches(u, o status.Unproven) bool {
 	return isLike(u, o) && u.First <= o.Last+1 && o.First <= u.Last+1
 }
 
@@ -49,22 +50,22 @@ const (
 var unprovenMu sync.Mutex
 
 // LoadUnproven returns the list in a gateway's own state. A list that can't be decoded counts as empty.
-func LoadUnproven(state State) (l UnprovenList) {
+func LoadUnproven(state State) (l status.UnprovenList) {
 	if err := msgpack.Unmarshal(state.Get(unprovenKey), &l); err != nil {
-		return UnprovenList{}
+		return status.UnprovenList{}
 	}
 	return l
 }
 
 // AddUnproven adds a range to the list in a gateway's own state, and returns when that is durable. The error is that of
 // State.PutSync.
-func AddUnproven(state State, u Unproven) error {
+func AddUnproven(state State, u status.Unproven) error {
 	unprovenMu.Lock()
 	defer unprovenMu.Unlock()
 	l := LoadUnproven(state)
-	i := slices.IndexFunc(l.Ranges, func(o Unproven) bool { return touches(u, o) })
+	i := slices.IndexFunc(l.Ranges, func(o status.Unproven) bool { return touches(u, o) })
 	if i < 0 && len(l.Ranges) >= maxUnproven {
-		i = slices.IndexFunc(l.Ranges, func(o Unproven) bool { return isLike(u, o) }) // rather count the records between two ranges than lose the offsets of one
+		i = slices.IndexFunc(l.Ranges, func(o status.Unproven) bool { return isLike(u, o) }) // rather count the records between two ranges than lose the offsets of one
 	}
 	if i >= 0 {
 		known := l.Ranges[i]
@@ -97,9 +98,9 @@ func DismissUnproven(state State) error {
 // orphaned log's records, or a flow has replaced its id (see fork.hasOtherProducer). Upstream does not recognize such records,
 // so not finding them there proves nothing.
 type doubted struct {
-	From  int64 `msgpack:"from"`
-	To    int64 `msgpack:"to"`
-	Doubt Doubt `msgpack:"why"`
+	From  int64        `msgpack:"from"`
+	To    int64        `msgpack:"to"`
+	Doubt status.Doubt `msgpack:"why"`
 }
 
 // with returns a part that covers both, with the cause of the later one. Either may be nil.
@@ -143,6 +144,6 @@ func (a *attempt) reportDoubted(first, next int64) {
 	}
 }
 
-func (p *partition) reportUnproven(first, next int64, why Doubt) {
-	p.d.cfg.OnUnproven(Unproven{Stream: p.id.Stream, Partition: p.id.Partition, First: first, Last: next - 1, Doubt: why})
+func (p *partition) reportUnproven(first, next int64, why status.Doubt) {
+	p.d.cfg.OnUnproven(status.Unproven{Stream: p.id.Stream, Partition: p.id.Partition, First: first, Last: next - 1, Doubt: why})
 }

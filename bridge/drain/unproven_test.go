@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -35,7 +36,7 @@ func TestOrphanReportsUnprovenRecords(t *testing.T) {
 			before.stop()
 
 			state := newFakeState(nil)
-			report := func(u Unproven) {
+			report := func(u status.Unproven) {
 				if err := AddUnproven(state, u); err != nil {
 					t.Error(err)
 				}
@@ -56,9 +57,9 @@ func TestOrphanReportsUnprovenRecords(t *testing.T) {
 // Other logs do not wait for an orphaned log that was drained. If upstream loses its records, they may arrive after newer ones.
 func TestResentOrphanIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		log, reports := newFakeLog(t, 0, 3), make(chan Unproven, 10)
+		log, reports := newFakeLog(t, 0, 3), make(chan status.Unproven, 10)
 		log.stream = metadata.OrphanName(1, "s")
-		b := startDrainWith(t, log, nil, Tenure{Epoch: EpochForeign}, Config{OnUnproven: func(u Unproven) { reports <- u }})
+		b := startDrainWith(t, log, nil, Tenure{Epoch: EpochForeign}, Config{OnUnproven: func(u status.Unproven) { reports <- u }})
 		b.answerAll()
 		b.sink.loseAll()
 		b.sink.reconnect()
@@ -66,7 +67,7 @@ func TestResentOrphanIsReported(t *testing.T) {
 		if len(reports) == 0 {
 			t.Fatal("nothing is reported")
 		}
-		if got, want := <-reports, (Unproven{Stream: log.stream, Last: 29, Doubt: DoubtResent}); got != want {
+		if got, want := <-reports, (status.Unproven{Stream: log.stream, Last: 29, Doubt: DoubtResent}); got != want {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
 	})
@@ -75,7 +76,7 @@ func TestResentOrphanIsReported(t *testing.T) {
 // The copies of an orphaned replica may continue at another cluster with different producer ids.
 func TestOrphanAtAnotherClusterIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		log, reports := newFakeLog(t, 0, 3), make(chan Unproven, 10)
+		log, reports := newFakeLog(t, 0, 3), make(chan status.Unproven, 10)
 		before := startDrainWith(t, log, nil, Tenure{Seed: 7}, Config{})
 		before.answer(before.sink.take()[:1])
 		before.sink.take()
@@ -83,12 +84,12 @@ func TestOrphanAtAnotherClusterIsReported(t *testing.T) {
 
 		log.stream, before.sink.cluster = metadata.OrphanName(1, "s"), "another"
 		before.state.Put(StateKey(log.Partition()), before.state.Get(StateKey(testPartition)))
-		config := Config{Sink: before.sink, OnUnproven: func(u Unproven) { reports <- u }}
+		config := Config{Sink: before.sink, OnUnproven: func(u status.Unproven) { reports <- u }}
 		startDrainWith(t, log, before.state, Tenure{Epoch: EpochForeign, Acked: 30}, config).answerAll()
 		if len(reports) == 0 {
 			t.Fatal("nothing is reported")
 		}
-		if got, want := <-reports, (Unproven{Stream: log.stream, First: 10, Last: 29, Doubt: DoubtOrphaned}); got != want {
+		if got, want := <-reports, (status.Unproven{Stream: log.stream, First: 10, Last: 29, Doubt: DoubtOrphaned}); got != want {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
 	})
@@ -101,7 +102,7 @@ func TestUnprovenList(t *testing.T) {
 	for n := range logs {
 		name := fmt.Sprint(metadata.ForeignPrefix, strings.Repeat("x", 2*len(metadata.ParkedPrefix)+metadata.StreamNameMax), n)
 		for _, from := range []int64{first + 5, first, first + 2} {
-			if err := AddUnproven(state, Unproven{Stream: name, First: from, Last: first + 9, Doubt: DoubtOrphaned}); err != nil {
+			if err := AddUnproven(state, status.Unproven{Stream: name, First: from, Last: first + 9, Doubt: DoubtOrphaned}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 )
 
@@ -24,7 +25,7 @@ type UplinkState[T any] struct {
 	wake   chan struct{} // gets a value after RetryNow
 
 	mu      sync.Mutex
-	state   Uplink
+	state   status.Uplink
 	use     T             // valid while the uplink is up
 	logged  string        // the last state in the log: up or down
 	answers uint64        // number of calls of Up
@@ -33,14 +34,14 @@ type UplinkState[T any] struct {
 
 // Init initialises the uplink with state off. u has the fields that are known without a connection, such as
 // Brokers.
-func (s *UplinkState[T]) Init(now func() time.Time, logger *slog.Logger, u Uplink) {
+func (s *UplinkState[T]) Init(now func() time.Time, logger *slog.Logger, u status.Uplink) {
 	s.now, s.logger, s.state = now, logger, u
-	s.state.State, s.state.Since = UplinkOff, now()
+	s.state.State, s.state.Since = status.UplinkOff, now()
 	s.wake, s.changed = make(chan struct{}, 1), make(chan struct{})
 }
 
 // Status returns a copy of the state.
-func (s *UplinkState[T]) Status() Uplink {
+func (s *UplinkState[T]) Status() status.Uplink {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	u := s.state
@@ -57,7 +58,7 @@ func (s *UplinkState[T]) Become(state string, err error) {
 	if err != nil {
 		s.state.LastError, s.state.LastErrorAt = reasonText(err), s.now()
 	}
-	if state == UplinkDown && s.logged != state {
+	if state == status.UplinkDown && s.logged != state {
 		s.logged = state
 		s.logger.Warn("uplink is down", "error", reasonText(err))
 	}
@@ -66,25 +67,25 @@ func (s *UplinkState[T]) Become(state string, err error) {
 
 // Up sets the state to up after an answer of the centre, and stores the T for Await. learn updates the status. log
 // has more keys and values for the log line, which is written only if the uplink was not up.
-func (s *UplinkState[T]) Up(use T, learn func(*Uplink), log ...any) {
+func (s *UplinkState[T]) Up(use T, learn func(*status.Uplink), log ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.use = use
 	s.answers++
 	s.state.LastAnswer = s.now()
 	learn(&s.state)
-	if s.logged != UplinkUp {
-		s.logged = UplinkUp
+	if s.logged != status.UplinkUp {
+		s.logged = status.UplinkUp
 		s.logger.Info("uplink is up", log...)
 	}
-	s.enter(UplinkUp)
+	s.enter(status.UplinkUp)
 }
 
 // enter changes the state and wakes all waiting goroutines. The caller holds s.mu.
 func (s *UplinkState[T]) enter(state string) {
 	if s.state.State != state {
 		s.state.State, s.state.Since = state, s.now()
-		if state == UplinkUp {
+		if state == status.UplinkUp {
 			s.state.Ups++
 		}
 	}
@@ -109,7 +110,7 @@ func (s *UplinkState[T]) Wake() <-chan struct{} { return s.wake }
 func (s *UplinkState[T]) Current() (use T, isUp bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.use, s.state.State == UplinkUp
+	return s.use, s.state.State == status.UplinkUp
 }
 
 // Await waits until the uplink is up, and returns the T. It returns an error only when ctx ends.
@@ -129,7 +130,7 @@ func (s *UplinkState[T]) await(ctx context.Context, before uint64) (T, error) {
 	for {
 		s.mu.Lock()
 		use, changed := s.use, s.changed
-		ready := s.state.State == UplinkUp && s.answers > before
+		ready := s.state.State == status.UplinkUp && s.answers > before
 		s.mu.Unlock()
 		if ready {
 			return use, nil

@@ -9,12 +9,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/bridge/status"
 )
 
 // newTestUplink returns an UplinkState with state off, and its log.
 func newTestUplink() (*UplinkState[string], *bytes.Buffer) {
 	l, logged := &UplinkState[string]{}, &bytes.Buffer{}
-	l.Init(time.Now, slog.New(slog.NewTextHandler(logged, nil)), Uplink{Brokers: []string{"seed"}})
+	l.Init(time.Now, slog.New(slog.NewTextHandler(logged, nil)), status.Uplink{Brokers: []string{"seed"}})
 	return l, logged
 }
 
@@ -34,14 +36,14 @@ func TestUplinkStateAwait(t *testing.T) {
 			synctest.Wait()
 		}
 		wait()
-		for _, state := range []string{UplinkConnecting, UplinkDown, UplinkConnecting} {
+		for _, state := range []string{status.UplinkConnecting, status.UplinkDown, status.UplinkConnecting} {
 			l.Become(state, errors.New("no route"))
 			synctest.Wait()
 			if len(got) > 0 {
 				t.Fatalf("Await returned while the state was %s", state)
 			}
 		}
-		l.Up("first", func(*Uplink) {})
+		l.Up("first", func(*status.Uplink) {})
 		if use := <-got; use != "first" {
 			t.Errorf("got %q, want first", use)
 		}
@@ -49,16 +51,16 @@ func TestUplinkStateAwait(t *testing.T) {
 		if use := <-got; use != "first" {
 			t.Errorf("the uplink was already up: got %q, want first", use)
 		}
-		l.Become(UplinkConnecting, nil)
+		l.Become(status.UplinkConnecting, nil)
 		wait()
 		if len(got) > 0 {
 			t.Errorf("got %q while the uplink was not up", <-got)
 		}
-		l.Up("second", func(*Uplink) {})
+		l.Up("second", func(*status.Uplink) {})
 		if use := <-got; use != "second" {
 			t.Errorf("got %q, want the new T", use)
 		}
-		l.Become(UplinkOff, nil)
+		l.Become(status.UplinkOff, nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, err := l.Await(ctx); !errors.Is(err, context.Canceled) {
@@ -71,7 +73,7 @@ func TestUplinkStateAwait(t *testing.T) {
 func TestUplinkStateRefresh(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := newTestUplink()
-		l.Up("old", func(*Uplink) {})
+		l.Up("old", func(*status.Uplink) {})
 		got := make(chan string, 2)
 		for range cap(got) {
 			go func() {
@@ -89,12 +91,12 @@ func TestUplinkStateRefresh(t *testing.T) {
 			t.Error("two checks were requested, want one")
 		default:
 		}
-		l.Become(UplinkDown, nil)
+		l.Become(status.UplinkDown, nil)
 		synctest.Wait()
 		if len(got) > 0 {
 			t.Errorf("got %q without an answer", <-got)
 		}
-		l.Up("new", func(*Uplink) {})
+		l.Up("new", func(*status.Uplink) {})
 		for range cap(got) {
 			if use := <-got; use != "new" {
 				t.Errorf("got %q, want new", use)
@@ -108,21 +110,21 @@ func TestUplinkStateStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, logged := newTestUplink()
 		began := time.Now()
-		l.Become(UplinkConnecting, nil)
+		l.Become(status.UplinkConnecting, nil)
 		for range 3 {
 			time.Sleep(time.Second)
-			l.Become(UplinkDown, errors.New("no route"))
-			l.Become(UplinkConnecting, nil)
+			l.Become(status.UplinkDown, errors.New("no route"))
+			l.Become(status.UplinkConnecting, nil)
 		}
 		if s := l.Status(); s.LastError != "no route" || !s.LastErrorAt.Equal(began.Add(3*time.Second)) || !s.LastAnswer.IsZero() {
 			t.Errorf("while it fails: got %+v, want the last error, its time, and no answer", s)
 		}
 		for range 3 {
 			time.Sleep(time.Second)
-			l.Up("", func(u *Uplink) { u.ClusterID, u.Brokers = "c", []string{"a", "b"} }, "cluster", "c")
+			l.Up("", func(u *status.Uplink) { u.ClusterID, u.Brokers = "c", []string{"a", "b"} }, "cluster", "c")
 		}
 		s := l.Status()
-		if s.State != UplinkUp || !s.Since.Equal(began.Add(4*time.Second)) || !s.LastAnswer.Equal(began.Add(6*time.Second)) || s.ClusterID != "c" {
+		if s.State != status.UplinkUp || !s.Since.Equal(began.Add(4*time.Second)) || !s.LastAnswer.Equal(began.Add(6*time.Second)) || s.ClusterID != "c" {
 			t.Errorf("up: got %+v, want the time of the change and of the last answer, and the cluster", s)
 		}
 		s.Brokers[0] = "x"
@@ -133,7 +135,7 @@ func TestUplinkStateStatus(t *testing.T) {
 		if l.Answered(); !l.Status().LastAnswer.Equal(began.Add(7 * time.Second)) {
 			t.Errorf("got last answer at %v, want %v", l.Status().LastAnswer, began.Add(7*time.Second))
 		}
-		l.Become(UplinkOff, nil)
+		l.Become(status.UplinkOff, nil)
 		log := logged.String()
 		if strings.Count(log, "uplink is down") != 1 || strings.Count(log, "uplink is up") != 1 || !strings.Contains(log, "cluster=c") {
 			t.Errorf("got log %s, want one line for each of up and down", log)

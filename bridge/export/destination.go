@@ -14,6 +14,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/record"
+	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -55,7 +56,7 @@ type importNote struct {
 
 // incoming is a chunk that is being imported.
 type incoming struct {
-	Chunk
+	transfer.Chunk
 	stream    metadata.StreamConfig
 	isStored  map[[sha256.Size]byte]bool // by record identity, whether the logs already contain it; nil if not checked
 	hasStored bool                       // isStored is true for at least one record
@@ -74,7 +75,7 @@ func CheckImportable(stream string) error {
 //
 // It returns an error if the stream does not exist here or fails [CheckImportable], or if the chunk is
 // damaged. Errors from the store are passed on, such as [ingest.ErrTooLarge] for an oversized record.
-func (d *Destination) Import(ctx context.Context, chunk Chunk) (t ImportResult, err error) {
+func (d *Destination) Import(ctx context.Context, chunk transfer.Chunk) (t transfer.ImportResult, err error) {
 	name := metadata.Origin(chunk.Partition.Stream) // parked records and orphaned streams go to the original stream
 	if err := CheckImportable(name); err != nil {
 		return t, err
@@ -213,7 +214,7 @@ func (d *Destination) findImported(ctx context.Context, in *incoming, ends map[i
 	}
 	for p, end := range ends {
 		log := d.Store.Log(metadata.PartitionID{Stream: in.stream.Name, Partition: p})
-		err := Read(ctx, log, drain.Range{From: end, To: log.HighWatermark()}, nil, metadata.CodecNone, func(piece *Piece) error {
+		err := Read(ctx, log, drain.Range{From: end, To: log.HighWatermark()}, nil, metadata.CodecNone, func(piece *transfer.Piece) error {
 			if piece.Lost != "" {
 				return nil
 			}
@@ -229,7 +230,7 @@ func (d *Destination) findImported(ctx context.Context, in *incoming, ends map[i
 
 // appendChunk appends the new records of a chunk in order, and waits until all are acknowledged. It keeps
 // waiting even if ctx is canceled, because the next chunk will be compared against the logs.
-func (d *Destination) appendChunk(ctx context.Context, in *incoming) (t ImportResult, err error) {
+func (d *Destination) appendChunk(ctx context.Context, in *incoming) (t transfer.ImportResult, err error) {
 	var open confirmations
 	ctx = ingest.Imported{Context: ctx}
 	t.Bytes, t.Next, err = in.each(func(r *batch.Record, p metadata.PartitionID, from batch.RecordHeader) error {

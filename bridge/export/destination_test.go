@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"cistern/bridge/record"
+	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -20,9 +21,9 @@ import (
 
 // testChunk returns an exported chunk of n records starting at offset first, three per batch. Their values
 // are their offsets.
-func testChunk(t *testing.T, first, n int64) Chunk {
+func testChunk(t *testing.T, first, n int64) transfer.Chunk {
 	t.Helper()
-	c := Chunk{Export: "0123456789abcdef", Origin: Origin{Site: "north", Gateway: "g1"}, Partition: metadata.PartitionID{Stream: "mqtt", Partition: 2}}
+	c := transfer.Chunk{Export: "0123456789abcdef", Origin: transfer.Origin{Site: "north", Gateway: "g1"}, Partition: metadata.PartitionID{Stream: "mqtt", Partition: 2}}
 	b := batch.NewBuilder(metadata.CodecZstd)
 	for o := first; o < first+n; o += 3 {
 		b.Reset()
@@ -109,7 +110,7 @@ func newDestination(t *testing.T) *Destination {
 }
 
 // importChunk imports a chunk and checks the number of new records.
-func (d *Destination) importChunk(t *testing.T, chunk Chunk, records int64) {
+func (d *Destination) importChunk(t *testing.T, chunk transfer.Chunk, records int64) {
 	t.Helper()
 	if got, err := d.Import(t.Context(), chunk); err != nil || got.Records != records || got.Bytes != int64(len(chunk.Batches)) {
 		t.Fatalf("import: got %+v, %v; want %d new records", got, err, records)
@@ -137,13 +138,13 @@ func TestImportStoresRecordsOnce(t *testing.T) {
 	wantRecords(t, c, "truncated chunk", 66)
 	// Records before From are skipped, and so are drained ones.
 	next := testChunk(t, 66, 12)
-	next.From, next.Drained = 69, []Span{{FirstOffset: 70, LastOffset: 77}}
+	next.From, next.Drained = 69, []transfer.Span{{FirstOffset: 70, LastOffset: 77}}
 	c.importChunk(t, next, 1)
 }
 
 // interruptImport simulates an interrupted import. It saves the checkpoint for the chunk named whole, but
 // only imports the records in the chunk named stored.
-func (d *Destination) interruptImport(t *testing.T, whole, stored Chunk) {
+func (d *Destination) interruptImport(t *testing.T, whole, stored transfer.Chunk) {
 	t.Helper()
 	in, key := incoming{Chunk: stored, stream: d.Stream("mqtt")}, importKeys+whole.Export+"/"+whole.Partition.String()
 	n, err := d.importNote(key)
@@ -243,7 +244,7 @@ func TestImportAfterCancel(t *testing.T) {
 // Records that were parked on another gateway are stored exactly once, in their original stream.
 func TestImportParkedRecords(t *testing.T) {
 	c := newDestination(t)
-	parked := func(first, n int64) Chunk {
+	parked := func(first, n int64) transfer.Chunk {
 		chunk := testChunk(t, first, n)
 		chunk.Partition.Stream = forward.ParkedPrefix + "mqtt"
 		return chunk
@@ -268,7 +269,7 @@ func TestImportRefusesInvalidChunks(t *testing.T) {
 	reserved.Partition.Stream = metadata.ReservedPrefix + "x"
 	short := testChunk(t, 0, 3)
 	short.Batches = short.Batches[:len(short.Batches)-1]
-	for want, chunk := range map[string]Chunk{
+	for want, chunk := range map[string]transfer.Chunk{
 		"checksum": damaged, "declare it in the configuration": other, "0 bytes": empty, `no stream "cistern.x"`: reserved, "cut short": short,
 	} {
 		if _, err := c.Import(t.Context(), chunk); err == nil || !strings.Contains(err.Error(), want) {

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/bridge/transfer"
 	"cistern/segstore/vfs"
 )
 
@@ -26,7 +27,7 @@ const lostMax = 100
 type Options struct {
 	Dir      string // created if it does not exist; must be empty
 	Producer string // name of the exporting application, for the manifest
-	Query    Query
+	Query    transfer.Query
 	Progress func(bytes int64) // called with the size of each write
 	FS       vfs.FS            // the file system that contains Dir
 }
@@ -87,7 +88,7 @@ func (o *Options) move(ctx context.Context, from Source, m *Manifest) error {
 		if err := writeManifest(o.FS, o.Dir, m); err != nil {
 			return err
 		}
-		a, err := from.Move(ctx, MoveOrder{Store: m.Store, Export: m.ID, Partition: p.ID(), To: p.NextOffset})
+		a, err := from.Move(ctx, transfer.MoveOrder{Store: m.Store, Export: m.ID, Partition: p.ID(), To: p.NextOffset})
 		if err != nil {
 			return err
 		}
@@ -113,7 +114,7 @@ type writer struct {
 }
 
 // add writes one fragment. The fragments of a partition arrive consecutively.
-func (w *writer) add(piece *Piece) error {
+func (w *writer) add(piece *transfer.Piece) error {
 	if w.p == nil {
 		w.m.Origin = piece.Origin
 		if err := w.prepare(); err != nil {
@@ -130,7 +131,7 @@ func (w *writer) add(piece *Piece) error {
 	w.p.NextOffset = piece.Next
 	if piece.Lost != "" {
 		if len(w.p.Lost) < lostMax {
-			w.p.Lost = append(w.p.Lost, Span{FirstOffset: piece.First, LastOffset: piece.Next - 1, Cause: piece.Lost})
+			w.p.Lost = append(w.p.Lost, transfer.Span{FirstOffset: piece.First, LastOffset: piece.Next - 1, Cause: piece.Lost})
 		}
 		return nil
 	}

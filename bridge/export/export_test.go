@@ -18,6 +18,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
@@ -153,7 +154,7 @@ func TestTimestampsAreCorrected(t *testing.T) {
 	l.add(t, false, batch.Record{Timestamp: bootAt + 9})
 	shaper := rebatch.New(rebatch.Config{BootAt: func(boot string) (int64, bool) { return bootAt, boot == "known" }})
 	var got []string
-	err := Read(t.Context(), l, drain.Range{To: l.next}, shaper, metadata.CodecNone, func(p *Piece) error {
+	err := Read(t.Context(), l, drain.Range{To: l.next}, shaper, metadata.CodecNone, func(p *transfer.Piece) error {
 		for rest := p.Batches; len(rest) > 0; {
 			var r kmsg.RecordBatch
 			one, more, err := batch.Next(rest)
@@ -178,7 +179,7 @@ func TestIncompleteExport(t *testing.T) {
 	g := newGateway(newLog("mqtt", 0, 0).fill(t, 9), newLog("mqtt", 1, 0).fill(t, 9))
 	stick := vfstest.NewFaulty(vfs.OS)
 	for _, op := range []vfstest.Op{vfstest.OpCreate, vfstest.OpWrite, vfstest.OpSync, vfstest.OpSyncDir, vfstest.OpRename} {
-		o := Options{Dir: t.TempDir(), Query: Query{Move: true}, Progress: noProgress, FS: stick}
+		o := Options{Dir: t.TempDir(), Query: transfer.Query{Move: true}, Progress: noProgress, FS: stick}
 		stick.Inject(vfstest.Rule{Op: op, Err: syscall.ENOSPC})
 		if _, err := Export(t.Context(), g, o); !errors.Is(err, syscall.ENOSPC) {
 			t.Errorf("%s on a full USB stick: got %v, want ENOSPC", op, err)
@@ -213,7 +214,7 @@ func TestMoveWithPowerCut(t *testing.T) {
 			l, n := newLog("mqtt", 0, 0).fill(t, 8), newLog("rest", 1, 7).fill(t, 4)
 			g, p := newGateway(l, n), vfstest.NewPowerCut()
 			p.CutAfter(cut)
-			o := Options{Dir: "x", Query: Query{Move: true}, Progress: noProgress, FS: p}
+			o := Options{Dir: "x", Query: transfer.Query{Move: true}, Progress: noProgress, FS: p}
 			_, err := Export(t.Context(), g, o)
 			ended = err == nil
 			o.FS = p.Crash(uint64(seed), vfstest.Tear{Sector: 512, Unsynced: outcome})
@@ -279,7 +280,7 @@ func TestSmallBatchesAreExportedCompressed(t *testing.T) {
 	l.codec = metadata.CodecNone
 	l.add(t, false, slices.Repeat([]batch.Record{{Value: bytes.Repeat([]byte("reading "), 12)}}, 10)...)
 	var got []metadata.Codec
-	err := Read(t.Context(), l, drain.Range{To: l.next}, nil, metadata.CodecLZ4, func(p *Piece) error {
+	err := Read(t.Context(), l, drain.Range{To: l.next}, nil, metadata.CodecLZ4, func(p *transfer.Piece) error {
 		h, err := batch.Verify(p.Batches)
 		got = append(got, h.Codec())
 		return err
@@ -295,8 +296,8 @@ type oneStream struct {
 	name string
 }
 
-func (s oneStream) Export(_ context.Context, _ Query, add func(*Piece) error) error {
-	return add(&Piece{Partition: metadata.PartitionID{Stream: s.name}, Batches: []byte("chosen by the gateway")})
+func (s oneStream) Export(_ context.Context, _ transfer.Query, add func(*transfer.Piece) error) error {
+	return add(&transfer.Piece{Partition: metadata.PartitionID{Stream: s.name}, Batches: []byte("chosen by the gateway")})
 }
 
 func TestGatewayCannotChooseWhereExportWrites(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -110,7 +111,7 @@ func newGateway(logs ...*memLog) *gateway {
 
 var errPulled = errors.New("the USB stick was removed")
 
-func (g *gateway) Export(ctx context.Context, _ Query, give func(*Piece) error) error {
+func (g *gateway) Export(ctx context.Context, _ transfer.Query, give func(*transfer.Piece) error) error {
 	pieces := 0
 	for i, l := range g.logs {
 		ranges := []drain.Range{{From: g.position[l.id], To: l.next}}
@@ -118,11 +119,11 @@ func (g *gateway) Export(ctx context.Context, _ Query, give func(*Piece) error) 
 			ranges = g.ranges
 		}
 		for _, r := range ranges {
-			err := Read(ctx, l, r, nil, metadata.CodecGzip, func(p *Piece) error {
+			err := Read(ctx, l, r, nil, metadata.CodecGzip, func(p *transfer.Piece) error {
 				if pieces++; pieces == g.fail {
 					return errPulled
 				}
-				p.Origin = Origin{Site: "plant-7", Gateway: "gateway-1", Store: "01"}
+				p.Origin = transfer.Origin{Site: "plant-7", Gateway: "gateway-1", Store: "01"}
 				return give(p)
 			})
 			if err != nil {
@@ -133,7 +134,7 @@ func (g *gateway) Export(ctx context.Context, _ Query, give func(*Piece) error) 
 	return nil
 }
 
-func (g *gateway) Move(_ context.Context, o MoveOrder) (m MoveResult, err error) {
+func (g *gateway) Move(_ context.Context, o transfer.MoveOrder) (m transfer.MoveResult, err error) {
 	if from := g.position[o.Partition]; from < o.To {
 		m.Skipped, g.position[o.Partition] = []drain.Range{{From: from, To: o.To}}, o.To
 	}

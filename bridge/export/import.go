@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"cistern/bridge/transfer"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -26,7 +27,7 @@ type Importer interface {
 	// Import stores the complete batches at the start of a chunk, of which there must be at least one. It
 	// returns once all records are acknowledged. After an error, some records may have been stored; if the
 	// same chunk is sent again, Import recognizes and skips them.
-	Import(ctx context.Context, c Chunk) (ImportResult, error)
+	Import(ctx context.Context, c transfer.Chunk) (transfer.ImportResult, error)
 }
 
 // ErrDamaged is returned if a file does not match its checksum in the manifest.
@@ -80,7 +81,7 @@ type progress struct {
 //
 // It returns [ErrDamaged] if a file does not match its checksum, and [fs.ErrNotExist] if one is missing.
 // Other errors come from the importer or the file system.
-func Import(ctx context.Context, dir string, m *Manifest, to Importer, taken func(ImportResult)) error {
+func Import(ctx context.Context, dir string, m *Manifest, to Importer, taken func(transfer.ImportResult)) error {
 	done, path := progress{}, filepath.Join(dir, progressName)
 	b, err := os.ReadFile(path)
 	if err == nil {
@@ -94,9 +95,9 @@ func Import(ctx context.Context, dir string, m *Manifest, to Importer, taken fun
 	}
 	for _, p := range m.Partitions {
 		name := p.ID().String()
-		c := Chunk{Export: m.ID, Origin: m.Origin, Partition: p.ID(), From: done.Partitions[name], Drained: p.Drained}
+		c := transfer.Chunk{Export: m.ID, Origin: m.Origin, Partition: p.ID(), From: done.Partitions[name], Drained: p.Drained}
 		for _, f := range p.Files {
-			err := f.importInto(ctx, dir, c, to, func(t ImportResult) {
+			err := f.importInto(ctx, dir, c, to, func(t transfer.ImportResult) {
 				taken(t)
 				done.Partitions[name] = max(done.Partitions[name], t.Next)
 				b, _ := json.Marshal(done)                       // never fails
@@ -111,9 +112,9 @@ func Import(ctx context.Context, dir string, m *Manifest, to Importer, taken fun
 }
 
 // importInto imports a file into a gateway, chunk by chunk.
-func (f *File) importInto(ctx context.Context, dir string, c Chunk, to Importer, taken func(ImportResult)) error {
+func (f *File) importInto(ctx context.Context, dir string, c transfer.Chunk, to Importer, taken func(transfer.ImportResult)) error {
 	if f.NextOffset <= c.From {
-		taken(ImportResult{Bytes: f.Bytes, Before: f.Records})
+		taken(transfer.ImportResult{Bytes: f.Bytes, Before: f.Records})
 		return nil
 	}
 	if err := f.verify(vfs.OS, dir); err != nil {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -24,7 +25,7 @@ type fakeImporter struct {
 
 var errNoAnswer = errors.New("the response was lost")
 
-func (f *fakeImporter) Import(_ context.Context, c Chunk) (t ImportResult, err error) {
+func (f *fakeImporter) Import(_ context.Context, c transfer.Chunk) (t transfer.ImportResult, err error) {
 	if f.next == nil {
 		f.next = map[metadata.PartitionID]int64{}
 	}
@@ -65,13 +66,13 @@ func (f *fakeImporter) Import(_ context.Context, c Chunk) (t ImportResult, err e
 }
 
 // take imports the export in dir and returns the sum of the results.
-func (f *fakeImporter) take(t *testing.T, dir string) (all ImportResult, err error) {
+func (f *fakeImporter) take(t *testing.T, dir string) (all transfer.ImportResult, err error) {
 	t.Helper()
 	m, err := ReadManifest(dir)
 	if err != nil {
 		return all, err
 	}
-	return all, Import(t.Context(), dir, m, f, func(chunk ImportResult) {
+	return all, Import(t.Context(), dir, m, f, func(chunk transfer.ImportResult) {
 		all.Records += chunk.Records
 		all.Before += chunk.Before
 	})
@@ -158,7 +159,7 @@ func TestImportContinues(t *testing.T) {
 	}
 	var g fakeImporter
 	last := filepath.Join(dir, m.Partitions[1].Files[0].Name)
-	pulled := func(ImportResult) { _ = os.Rename(last, last+"x") }
+	pulled := func(transfer.ImportResult) { _ = os.Rename(last, last+"x") }
 	if err := Import(t.Context(), dir, m, &g, pulled); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("got %v, want ErrNotExist", err)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 )
@@ -42,7 +43,7 @@ type Manifest struct {
 	ID       string `json:"id"` // random
 	Format   string `json:"format"`
 	Producer string `json:"producer"` // name of the exporting application
-	Origin
+	transfer.Origin
 	Created    time.Time    `json:"created"`
 	Move       Move         `json:"move,omitempty"`
 	Partitions []*Partition `json:"partitions"`
@@ -58,19 +59,19 @@ type Partition struct {
 	Bytes       int64  `json:"bytes"`
 	SiteOnly    bool   `json:"site_only,omitempty"` // the gateway does not drain the stream
 	// InDoubt is true if the gateway may also have sent the first records upstream.
-	InDoubt bool   `json:"in_doubt,omitempty"`
-	Lost    []Span `json:"lost,omitempty"` // records that could not be read
+	InDoubt bool            `json:"in_doubt,omitempty"`
+	Lost    []transfer.Span `json:"lost,omitempty"` // records that could not be read
 	// Drained lists the records that the gateway sent upstream before the move finished. They are not
 	// imported.
-	Drained []Span `json:"drained,omitempty"`
+	Drained []transfer.Span `json:"drained,omitempty"`
 	// Move becomes Pending before the drain is asked to skip the records, and Done once it has responded.
 	Move  Move    `json:"move,omitempty"`
 	Files []*File `json:"files"`
 }
 
 // Covers reports whether one of the ranges contains offset.
-func Covers(all []Span, offset int64) bool {
-	return slices.ContainsFunc(all, func(s Span) bool { return s.FirstOffset <= offset && offset <= s.LastOffset })
+func Covers(all []transfer.Span, offset int64) bool {
+	return slices.ContainsFunc(all, func(s transfer.Span) bool { return s.FirstOffset <= offset && offset <= s.LastOffset })
 }
 
 // File is one file of a partition. Name is relative to the export's directory.
@@ -93,7 +94,7 @@ func (p *Partition) setDrained(left []drain.Range) {
 	next := p.FirstOffset
 	for _, r := range append(left, drain.Range{From: p.NextOffset, To: p.NextOffset}) {
 		if r.From > next {
-			p.Drained = append(p.Drained, Span{FirstOffset: next, LastOffset: r.From - 1})
+			p.Drained = append(p.Drained, transfer.Span{FirstOffset: next, LastOffset: r.From - 1})
 		}
 		next = max(next, r.To)
 	}

@@ -20,9 +20,9 @@ const readBytes = 1 << 20
 // one.
 type Source interface {
 	// Export passes the records that match q to the callback, each partition in order.
-	Export(ctx context.Context, q Query, give func(*Piece) error) error
+	Export(ctx context.Context, q transfer.Query, give func(*transfer.Piece) error) error
 	// Move makes the drain skip exported records.
-	Move(ctx context.Context, o MoveOrder) (MoveResult, error)
+	Move(ctx context.Context, o transfer.MoveOrder) (transfer.MoveResult, error)
 }
 
 // Undrained, as the value of Query.From, stands for the first record that has not been sent upstream.
@@ -44,13 +44,13 @@ type Log interface {
 // Records that are corrupt or were deleted by retention are reported in [Piece.Lost] rather than as an error.
 // Errors come from ctx, the log or the callback, or wrap a [*rebatch.DamageError] if a batch that has to be
 // rebuilt is damaged.
-func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, codec metadata.Codec, give func(*Piece) error) error {
+func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, codec metadata.Codec, give func(*transfer.Piece) error) error {
 	var read, batches []byte
 	for next := in.From; next < in.To; {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		p := Piece{Partition: log.Partition(), First: next, Next: next, Batches: batches[:0]}
+		p := transfer.Piece{Partition: log.Partition(), First: next, Next: next, Batches: batches[:0]}
 		var err error
 		read, err = log.Read(next, read[:0], readBytes)
 		lost, isLost := errors.AsType[*segstore.CorruptError](err)
@@ -79,7 +79,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, 
 }
 
 // addToPiece appends the batches in read to p, up to offset to. It skips records that p already has.
-func addToPiece(p *Piece, read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
+func addToPiece(p *transfer.Piece, read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
 	for len(read) > 0 {
 		h, one, rest, err := batch.Cut(read)
 		from, next := max(h.BaseOffset, p.Next), min(h.NextOffset(), to)
@@ -103,15 +103,3 @@ func addToPiece(p *Piece, read []byte, to int64, shaper *rebatch.Shaper, codec m
 	}
 	return nil
 }
-
-// These types are declared in package transfer, which clients of the admin API import.
-type (
-	Chunk        = transfer.Chunk
-	ImportResult = transfer.ImportResult
-	MoveOrder    = transfer.MoveOrder
-	MoveResult   = transfer.MoveResult
-	Origin       = transfer.Origin
-	Piece        = transfer.Piece
-	Query        = transfer.Query
-	Span         = transfer.Span
-)

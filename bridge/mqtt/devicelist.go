@@ -71,8 +71,8 @@ func (a *activity) qos() (all []int) {
 
 // Devices returns the clients that are connected to this gateway, and those that have a session and are connected to no
 // gateway of the site. They are in no order. A client that connects meanwhile may be returned twice.
-func (s *Server) Devices() iter.Seq[Device] {
-	return func(yield func(Device) bool) {
+func (s *Server) Devices() iter.Seq[status.Device] {
+	return func(yield func(status.Device) bool) {
 		connected, now := s.connectedClients(), time.Now()
 		for _, c := range connected {
 			if !yield(c.device(now)) {
@@ -81,7 +81,7 @@ func (s *Server) Devices() iter.Seq[Device] {
 		}
 		if away, ok := s.sessions.(session.Lister); ok {
 			for a := range away.Away() {
-				d := Device{Client: a.Client, User: a.User}
+				d := status.Device{Client: a.Client, User: a.User}
 				if a.For >= 0 {
 					d.Seen = now.Add(-a.For)
 				}
@@ -94,11 +94,8 @@ func (s *Server) Devices() iter.Seq[Device] {
 }
 
 // device returns the entry for Devices. Any goroutine may call it after the login.
-func (c *conn) device(now time.Time) Device {
+func (c *conn) device(now time.Time) status.Device {
 	elapsed := now.Sub(c.s.began)
-	return Device{Client: c.client, User: c.user, Address: c.address(), Connected: true, Messages: c.activity.messages.Load(),
+	return status.Device{Client: c.client, User: c.user, Address: c.address(), Connected: true, Messages: c.activity.messages.Load(),
 		QoS: c.activity.qos(), Rate: c.activity.rate(elapsed), Seen: now.Add(time.Duration(c.activity.seen.Load()) - elapsed).UTC()}
 }
-
-// Device is declared in package status, which clients of the admin API import.
-type Device = status.Device

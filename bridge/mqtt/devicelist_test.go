@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/status"
 )
 
 // The list has the time of a client's last packet, the number of its messages, and their rate.
@@ -19,7 +20,7 @@ func TestDevices(t *testing.T) {
 		check := func(messages int64, rate float64, seen time.Duration) {
 			t.Helper()
 			synctest.Wait()
-			var all []Device
+			var all []status.Device
 			for d := range g.Devices() {
 				all = append(all, d)
 			}

@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/problem"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 )
 
@@ -176,7 +177,7 @@ func TestCertificateUser(t *testing.T) {
 		})
 		c := g.dial(packet.V5).secure(tc.config.Clone())
 		c.expectConnack(tc.want, "anything")
-		isPress := func(d Device) bool { return d.Client == "press-7" && d.User == "press-7" }
+		isPress := func(d status.Device) bool { return d.Client == "press-7" && d.User == "press-7" }
 		if tc.want == packet.Success && !slices.ContainsFunc(slices.Collect(g.Devices()), isPress) {
 			t.Error("client id or user is not press-7")
 		}

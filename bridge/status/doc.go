@@ -1,5 +1,3 @@
 // Package status has the plain data types in which the drain, the downlink, the MQTT server and the MQTT sources report
 // their state. Their JSON is part of the admin API, whose clients should not have to link any of these engines.
-//
-// Each engine refers to its own types by aliases, such as drain.Uplink.
 package status

@@ -10,16 +10,17 @@ import (
 	"strconv"
 	"strings"
 
+	"cistern/firmware/hardware"
 	"cistern/gossip/base/sys"
 )
 
 // ReadReport returns the state of the board. It reads a few dozen small sysfs and procfs files and needs no
 // special permissions. root is "/" except in tests.
-func ReadReport(root string) *Report {
-	r := &Report{
+func ReadReport(root string) *hardware.Report {
+	r := &hardware.Report{
 		Model:  cmp.Or(read(root, "proc/device-tree/model"), read(root, "sys/class/dmi/id/product_name")),
 		Serial: read(root, "proc/device-tree/serial-number"),
-		Disks:  []Disk{},
+		Disks:  []hardware.Disk{},
 		BootID: read(root, "proc/sys/kernel/random/boot_id"),
 	}
 	_, _ = fmt.Sscan(read(root, "proc/uptime"), &r.Uptime) // the kernel always has this file
@@ -27,13 +28,13 @@ func ReadReport(root string) *Report {
 		milli, err := strconv.Atoi(read(zone, "temp"))
 		celsius := float64(milli) / 1000
 		if err == nil && math.Abs(celsius) < celsiusMax {
-			r.Temperatures = append(r.Temperatures, Temperature{Zone: filepath.Base(zone), Type: read(zone, "type"), Celsius: celsius})
+			r.Temperatures = append(r.Temperatures, hardware.Temperature{Zone: filepath.Base(zone), Type: read(zone, "type"), Celsius: celsius})
 		}
 	}
 	for _, monitor := range entries(root, "sys/class/hwmon/*") {
 		if read(monitor, "name") == "rpi_volt" {
 			// The driver updates the alarm every two seconds.
-			r.Supply = &Supply{UnderVoltage: read(monitor, "in0_lcrit_alarm") == "1"}
+			r.Supply = &hardware.Supply{UnderVoltage: read(monitor, "in0_lcrit_alarm") == "1"}
 		}
 	}
 	for _, dir := range entries(root, "sys/block/*") {
@@ -55,15 +56,15 @@ var virtual = regexp.MustCompile(`^(ram|loop|zram|dm-|md|sr|fd|nbd)\d|^mmcblk\d+
 // sectorBytes is the unit in which sysfs reports sizes, regardless of the device.
 const sectorBytes = 512
 
-func readDisk(dir string) Disk {
+func readDisk(dir string) hardware.Disk {
 	device := filepath.Join(dir, "device")
-	d := Disk{
+	d := hardware.Disk{
 		Device: filepath.Base(dir),
-		Kind:   cmp.Or(map[string]string{"SD": SD, "MMC": EMMC}[read(device, "type")], Other),
+		Kind:   cmp.Or(map[string]string{"SD": hardware.SD, "MMC": hardware.EMMC}[read(device, "type")], hardware.Other),
 		CID:    read(device, "cid"),
 		Name:   cmp.Or(read(device, "name"), read(device, "model")),
 		Serial: read(device, "serial"),
-		PreEOL: map[string]string{"0x01": PreEOLNormal, "0x02": PreEOLWarning, "0x03": PreEOLUrgent}[read(device, "pre_eol_info")],
+		PreEOL: map[string]string{"0x01": hardware.PreEOLNormal, "0x02": hardware.PreEOLWarning, "0x03": hardware.PreEOLUrgent}[read(device, "pre_eol_info")],
 
 		WriteProtected: read(dir, "ro") == "1",
 	}
@@ -82,13 +83,13 @@ func readDisk(dir string) Disk {
 // DiskOf returns the disk that holds a directory, looking through encryption, logical volumes and loop
 // devices. The result's Device is "" if the directory is in RAM, on an overlay, on the network, or spread
 // over several disks.
-func DiskOf(folder string) Disk { return diskOf("/", folder) }
+func DiskOf(folder string) hardware.Disk { return diskOf("/", folder) }
 
 // layersMax bounds the search. In a container, the path of a backing file may lead back to the loop device
 // itself.
 const layersMax = 8
 
-func diskOf(root, folder string) Disk {
+func diskOf(root, folder string) hardware.Disk {
 	dir, err := filepath.EvalSymlinks(blockDeviceOf(root, folder))
 	for layer := 0; err == nil && layer < layersMax; layer++ {
 		if read(dir, "partition") != "" {
@@ -106,7 +107,7 @@ func diskOf(root, folder string) Disk {
 		}
 		dir, err = filepath.EvalSymlinks(below[0])
 	}
-	return Disk{}
+	return hardware.Disk{}
 }
 
 // blockDeviceOf returns the sysfs directory of the block device that holds file. If there is no such device,

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"cistern/firmware/hardware"
 )
 
 // writeFiles creates a fake sysfs and procfs tree.
@@ -98,7 +100,7 @@ func TestReadReport(t *testing.T) {
 }
 
 func TestDiskID(t *testing.T) {
-	for want, d := range map[string]Disk{
+	for want, d := range map[string]hardware.Disk{
 		"cid-ab":          {CID: "ab", Serial: "0x01"},
 		"serial-SSD-0001": {Name: "SSD", Serial: "0001"},
 		"":                {Name: "SSD"},

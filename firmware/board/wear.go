@@ -1,5 +1,7 @@
 package board
 
+import "cistern/firmware/hardware"
+
 const daySeconds = 24 * 60 * 60
 
 // Wear counts the bytes written to a disk in this gateway, across reboots. SD cards do not report their wear,
@@ -30,7 +32,7 @@ type count struct {
 // The kernel's counter only grows within one boot. If it has dropped, the SD card was removed and reinserted,
 // and the counter restarted at zero. Bytes written between the last call and a shutdown, about a minute's
 // worth, are not counted.
-func (w *Wear) Count(d *Disk, r *Report, journal int64) {
+func (w *Wear) Count(d *hardware.Disk, r *hardware.Report, journal int64) {
 	if r.BootID != w.Boot {
 		w.Boot, w.SinceBoot, w.Up = r.BootID, 0, 0
 	}
@@ -46,5 +48,5 @@ func (w *Wear) Count(d *Disk, r *Report, journal int64) {
 	}
 	from := w.Days[0]
 	d.WrittenTotal = w.Bytes
-	d.Recent = &Written{Seconds: w.Age - from.Age, Bytes: w.Bytes - from.Bytes, Journal: w.Own - from.Own}
+	d.Recent = &hardware.Written{Seconds: w.Age - from.Age, Bytes: w.Bytes - from.Bytes, Journal: w.Own - from.Own}
 }

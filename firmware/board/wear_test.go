@@ -4,6 +4,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"testing"
+
+	"cistern/firmware/hardware"
 )
 
 const hour = 3600
@@ -22,8 +24,8 @@ func TestWearCountsEachByteOnce(t *testing.T) {
 					since, written = 0, min(written, since/2)
 				}
 				since, want = since+written, want+written
-				d := Disk{BytesWritten: since}
-				w.Count(&d, &Report{BootID: string(rune('a' + boot)), Uptime: float64(call)}, written/2)
+				d := hardware.Disk{BytesWritten: since}
+				w.Count(&d, &hardware.Report{BootID: string(rune('a' + boot)), Uptime: float64(call)}, written/2)
 				if d.WrittenTotal != want {
 					t.Fatalf("seed %d: got %d bytes, want %d", seed, d.WrittenTotal, want)
 				}
@@ -42,8 +44,8 @@ func TestWearOfSteadyLoad(t *testing.T) {
 			written, hours, boot = 0, 0, boot+1
 		}
 		written, hours = written+perHour/4, hours+0.25
-		d := Disk{BytesWritten: int64(written)}
-		w.Count(&d, &Report{BootID: string(boot), Uptime: hours * hour}, perHour/8)
+		d := hardware.Disk{BytesWritten: int64(written)}
+		w.Count(&d, &hardware.Report{BootID: string(boot), Uptime: hours * hour}, perHour/8)
 		l := d.Recent
 		if all, own := float64(l.Bytes)/l.Seconds*hour, float64(l.Journal)/l.Seconds*hour; math.Abs(all-perHour) > 1 || math.Abs(own-perHour/2) > 1 {
 			t.Fatalf("call %d: got %+v, which is %.1f and %.1f bytes per hour, want %d and %d", call, l, all, own, perHour, perHour/2)

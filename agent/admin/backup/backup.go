@@ -25,7 +25,9 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
+	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/human"
 )
@@ -43,14 +45,8 @@ const (
 	maxBytes = 32 << 20 // of an archive after decompression
 )
 
-// These types are declared in package api, whose clients receive them.
-type (
-	Backup   = api.Backup
-	Manifest = api.BackupManifest
-)
-
 // New returns the backup of a running gateway. list needs its hashes. Users that lack a valid signature are left out.
-func New(g *config.Gateway, layers config.Layers, list *users.List) (*Backup, error) {
+func New(g *config.Gateway, layers config.Layers, list *userlist.List) (*api.Backup, error) {
 	snapshot, err := siteconfig.NewSnapshot(layers, g.Data)
 	if err != nil {
 		return nil, err
@@ -64,11 +60,11 @@ func New(g *config.Gateway, layers config.Layers, list *users.List) (*Backup, er
 			return nil, fmt.Errorf("user %q: %w", e.Name, err)
 		}
 	}
-	return &Backup{Manifest: Manifest{Format: format, Site: g.Site, Gateway: g.Name, Time: time.Now().UTC()}, Config: *snapshot, Users: f.Text(), Local: layers.Local}, nil
+	return &api.Backup{Manifest: api.BackupManifest{Format: format, Site: g.Site, Gateway: g.Name, Time: time.Now().UTC()}, Config: *snapshot, Users: f.Text(), Local: layers.Local}, nil
 }
 
 // Write writes b as an archive.
-func Write(w io.Writer, b *Backup) error {
+func Write(w io.Writer, b *api.Backup) error {
 	manifest, err := json.MarshalIndent(b.Manifest, "", "  ")
 	if err != nil {
 		return err
@@ -95,7 +91,7 @@ func Write(w io.Writer, b *Backup) error {
 
 // Read reads an archive to its end, so that its checksum is verified. It leaves Local empty. It returns an error if the archive is
 // damaged, too large, or no backup.
-func Read(r io.Reader) (*Backup, error) {
+func Read(r io.Reader) (*api.Backup, error) {
 	files, err := readArchive(r)
 	if err != nil {
 		return nil, fmt.Errorf("it is damaged, or no backup: %w", err)
@@ -105,7 +101,7 @@ func Read(r io.Reader) (*Backup, error) {
 			return nil, fmt.Errorf("it is no backup: it has no %s", name)
 		}
 	}
-	b := &Backup{Config: siteconfig.Snapshot{Text: string(files[ConfigFile]), Files: map[string][]byte{}}, Users: files[UsersFile]}
+	b := &api.Backup{Config: configdata.Snapshot{Text: string(files[ConfigFile]), Files: map[string][]byte{}}, Users: files[UsersFile]}
 	if err := json.Unmarshal(files[manifestFile], &b.Manifest); err != nil {
 		return nil, fmt.Errorf("%s: %w", manifestFile, err)
 	}

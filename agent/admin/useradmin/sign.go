@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"cistern/bridge/auth/operator"
-	"cistern/bridge/auth/users"
+	"cistern/bridge/auth/userlist"
 )
 
 // Sign signs the named users with the operator's key, and returns how many lacked that signature. The store must have been
@@ -14,7 +14,7 @@ import (
 //
 // Without names it signs all users that need it, but first passes them to confirm, since a stolen gateway may have added
 // its own. An error from confirm aborts the change. Users that cannot authenticate now are skipped, and returned in ignored.
-func (s *Store) Sign(ctx context.Context, names []string, confirm func(unsigned []users.Entry) error) (signed int, ignored []string, err error) {
+func (s *Store) Sign(ctx context.Context, names []string, confirm func(unsigned []userlist.Entry) error) (signed int, ignored []string, err error) {
 	k, err := s.OperatorKey()
 	if err != nil {
 		return 0, nil, err
@@ -37,7 +37,7 @@ func (s *Store) Sign(ctx context.Context, names []string, confirm func(unsigned 
 }
 
 // Hashes returns the password hashes of entries by user name, for [Store.Put].
-func Hashes(entries []users.Entry) map[string]string {
+func Hashes(entries []userlist.Entry) map[string]string {
 	hashes := map[string]string{}
 	for _, e := range entries {
 		hashes[e.Name] = e.Hash
@@ -47,7 +47,7 @@ func Hashes(entries []users.Entry) map[string]string {
 
 // unsignedUsers returns the users that lack the operator's signature: those with these names, or else all that need it. Without
 // names, users that can't log in are in ignored.
-func unsignedUsers(l *users.List, k *operator.Key, names []string) (unsigned []users.Entry, ignored []string) {
+func unsignedUsers(l *userlist.List, k *operator.Key, names []string) (unsigned []userlist.Entry, ignored []string) {
 	for _, e := range l.Users {
 		switch {
 		case l.IsSignedBy(e, k):

@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 )
 
@@ -39,7 +40,7 @@ type KeyFunc func() (*operator.Key, error)
 
 // Store is the user store of a running gateway. Its list of users is a snapshot, which changes do not update.
 type Store struct {
-	*users.List
+	*userlist.List
 	client  *api.Client
 	loadKey KeyFunc
 	readAt  time.Time
@@ -95,7 +96,7 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 	if e := s.Find(name); e.Name == "" || e.IsRemoved && !e.IsIgnored {
 		return &UnknownUserError{fmt.Errorf("%w: %q", users.ErrNoUser, name)}
 	}
-	return s.Import(ctx, map[string]string{name: users.Removed})
+	return s.Import(ctx, map[string]string{name: userlist.Removed})
 }
 
 // Put gives users new hashes, or users.Removed. It signs them with k unless that is nil. If it fails after some users
@@ -123,7 +124,7 @@ func (s *Store) Put(ctx context.Context, hashes map[string]string, k *operator.K
 	return nil
 }
 
-func (s *Store) changes(hashes map[string]string, k *operator.Key) (all []users.Change, err error) {
+func (s *Store) changes(hashes map[string]string, k *operator.Key) (all []userlist.Change, err error) {
 	for _, name := range slices.Sorted(maps.Keys(hashes)) {
 		c, err := s.Change(name, hashes[name], k, s.readAt)
 		if err != nil {
@@ -138,7 +139,7 @@ func (s *Store) changes(hashes map[string]string, k *operator.Key) (all []users.
 func Diff(current, want *users.File) map[string]string {
 	hashes := want.Hashes()
 	for name, has := range current.Hashes() {
-		if hashes[name] = cmp.Or(hashes[name], users.Removed); hashes[name] == has {
+		if hashes[name] = cmp.Or(hashes[name], userlist.Removed); hashes[name] == has {
 			delete(hashes, name)
 		}
 	}

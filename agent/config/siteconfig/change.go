@@ -14,8 +14,8 @@ import (
 
 // Order is a Change on its way through the centre.
 type Order struct {
-	Change
-	Files map[string]File `json:"contents,omitempty"` // those that the change names, by checksum
+	configdata.Change
+	Files map[string]configdata.File `json:"contents,omitempty"` // those that the change names, by checksum
 }
 
 // OrderTopic follows downlink.RequestPrefix in the topic of an Order.
@@ -32,7 +32,7 @@ func (o *Order) Set(path, value string) error {
 	}
 	if step.File != nil {
 		o.addFile(*step.File)
-		step.File = &File{SHA256: step.File.SHA256}
+		step.File = &configdata.File{SHA256: step.File.SHA256}
 	}
 	o.Steps = append(o.Steps, step)
 	return nil
@@ -40,7 +40,7 @@ func (o *Order) Set(path, value string) error {
 
 // Unset implements Editor. Only the site knows whether the key is set.
 func (o *Order) Unset(path string) error {
-	o.Steps = append(o.Steps, Step{Path: path, Unset: true})
+	o.Steps = append(o.Steps, configdata.Step{Path: path, Unset: true})
 	return nil
 }
 
@@ -58,9 +58,9 @@ func (o *Order) Replace(file, text string) error {
 	return err
 }
 
-func (o *Order) addFile(f File) {
+func (o *Order) addFile(f configdata.File) {
 	if o.Files == nil {
-		o.Files = map[string]File{}
+		o.Files = map[string]configdata.File{}
 	}
 	o.Files[f.SHA256] = f
 }
@@ -87,8 +87,8 @@ func OpenOrder(sealed []byte, keys []sitekey.Key) (*Order, error) {
 const changesMax = 100
 
 // Derive returns the document that an order makes of another one, which may be nil. site is the site's ID.
-func (o *Order) Derive(site string, from *Document) (*Document, error) {
-	v := new(Derivation)
+func (o *Order) Derive(site string, from *configdata.Document) (*configdata.Document, error) {
+	v := new(configdata.Derivation)
 	switch {
 	case from == nil || o.Whole != nil:
 	case from.Derived != nil:
@@ -103,12 +103,12 @@ func (o *Order) Derive(site string, from *Document) (*Document, error) {
 	}
 	d, err := draft.Document(site, o.Revision, o.Trial)
 	d.Derived = v
-	d.Complete(&Document{Files: o.Files})
+	d.Complete(&configdata.Document{Files: o.Files})
 	return d, err
 }
 
 // draftOf returns the base with the changes.
-func draftOf(v *Derivation) (d *Draft, err error) {
+func draftOf(v *configdata.Derivation) (d *Draft, err error) {
 	if len(v.Changes) > changesMax {
 		return nil, fmt.Errorf("the site takes %d single changes in a row: send all settings with `cistern config apply`", changesMax)
 	}
@@ -128,7 +128,7 @@ func draftOf(v *Derivation) (d *Draft, err error) {
 }
 
 // verifyDerivation returns an error unless d is the result of the derivation, and operators have signed all its parts.
-func verifyDerivation(v *Derivation, d *Document, operators operator.PublicKeys) error {
+func verifyDerivation(v *configdata.Derivation, d *configdata.Document, operators operator.PublicKeys) error {
 	var revision int64
 	if b := v.Base; b != nil {
 		if b.Derived != nil || !b.Confirmed || b.Site != d.Site || Verify(b, operators) != nil {
@@ -153,14 +153,14 @@ func verifyDerivation(v *Derivation, d *Document, operators operator.PublicKeys)
 }
 
 // hasSameValues is HasSameSettings for texts that different versions may have formatted.
-func hasSameValues(a, b *Document) bool {
+func hasSameValues(a, b *configdata.Document) bool {
 	x, errX := Edit(a)
 	y, errY := Edit(b)
 	return errX == nil && errY == nil && reflect.DeepEqual(x.values, y.values) && maps.EqualFunc(a.Files, b.Files, configdata.IsSameFile)
 }
 
 // Verify returns an error if d is not signed by one of the operators. Without operators, every document is valid.
-func Verify(d *Document, operators operator.PublicKeys) error {
+func Verify(d *configdata.Document, operators operator.PublicKeys) error {
 	if len(operators) == 0 {
 		return nil
 	}

@@ -29,16 +29,16 @@ type Editor interface {
 // Draft is a document while an operator changes it.
 type Draft struct {
 	values map[string]any
-	files  map[string]File
+	files  map[string]configdata.File
 }
 
 // ErrNotSet is the error of Unset for a key that the settings don't have.
 var ErrNotSet = errors.New("is not in the site config")
 
-func newDraft() *Draft { return &Draft{values: map[string]any{}, files: map[string]File{}} }
+func newDraft() *Draft { return &Draft{values: map[string]any{}, files: map[string]configdata.File{}} }
 
 // Edit returns a draft with the text and files of a document.
-func Edit(d *Document) (*Draft, error) {
+func Edit(d *configdata.Document) (*Draft, error) {
 	draft := newDraft()
 	maps.Copy(draft.files, d.Files)
 	return draft, toml.Unmarshal([]byte(d.Text), &draft.values)
@@ -55,7 +55,7 @@ func (d *Draft) Replace(file, text string) error {
 }
 
 func (d *Draft) replace(values map[string]any, from *fileSource) error {
-	next := &Draft{values, map[string]File{}}
+	next := &Draft{values, map[string]configdata.File{}}
 	from.known = d.files
 	if err := next.addFiles("", values, from); err != nil {
 		return err
@@ -75,20 +75,20 @@ func (d *Draft) Set(path, value string) error {
 }
 
 // newStep returns the step for Set. It reads the file that the value names.
-func newStep(path, value string) (Step, error) {
+func newStep(path, value string) (configdata.Step, error) {
 	key := path[strings.LastIndex(path, ".")+1:]
 	name, _ := parseValue(value).(string)
 	if name == "" || !config.IsFileKey(key) {
-		return Step{Path: path, Value: value}, nil
+		return configdata.Step{Path: path, Value: value}, nil
 	}
 	content, err := textfile.Read(name, configdata.MaxPlainBytes)
 	if err != nil {
-		return Step{}, fmt.Errorf("%s: %w", path, err)
+		return configdata.Step{}, fmt.Errorf("%s: %w", path, err)
 	}
-	return Step{Path: path, Value: portableName(name), File: new(configdata.NewFile(content))}, nil
+	return configdata.Step{Path: path, Value: portableName(name), File: new(configdata.NewFile(content))}, nil
 }
 
-func (d *Draft) apply(s Step) error {
+func (d *Draft) apply(s configdata.Step) error {
 	if s.Unset {
 		return d.Unset(s.Path)
 	}
@@ -233,11 +233,11 @@ type fileSource struct {
 	file, text string // for the places of errors
 	dir        string // in which relative paths start; "" if they are not allowed
 
-	known  map[string]File // of the site config, by name
-	local  []string        // paths that the gateway's local config names
-	isEdit bool            // a path in local means the gateway's file, even if this machine has one
+	known  map[string]configdata.File // of the site config, by name
+	local  []string                   // paths that the gateway's local config names
+	isEdit bool                       // a path in local means the gateway's file, even if this machine has one
 
-	read func(path string) (File, error) // nil for files on this machine
+	read func(path string) (configdata.File, error) // nil for files on this machine
 }
 
 // addFiles adds the files that the options in v name, and replaces their paths by names. v is at path in the text.
@@ -245,7 +245,7 @@ func (d *Draft) addFiles(path string, v any, from *fileSource) error {
 	for _, k := range fileKeys(path, v) {
 		name, err := d.addFile(k.path, from)
 		if err != nil {
-			errs := config.Errors{{File: config.SiteConfigName, Key: k.option, Problem: err.Error()}}
+			errs := configdata.Errors{{File: config.SiteConfigName, Key: k.option, Problem: err.Error()}}
 			config.Layers{}.Locate(errs, from.file, []byte(from.text))
 			return errs
 		}
@@ -303,7 +303,7 @@ func portableName(path string) string {
 var notInFileName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
 
 // nameFile adds a file, and returns its name: base, with a number if another file has that name.
-func (d *Draft) nameFile(base string, f File) string {
+func (d *Draft) nameFile(base string, f configdata.File) string {
 	for n, name := 2, base; ; n, name = n+1, fmt.Sprintf("%d-%s", n, base) {
 		if has, isTaken := d.files[name]; !isTaken || has.SHA256 == f.SHA256 {
 			d.files[name] = f
@@ -315,16 +315,16 @@ func (d *Draft) nameFile(base string, f File) string {
 // dropUnused removes the files that no key names.
 func (d *Draft) dropUnused() {
 	used := fileKeys("", d.values)
-	maps.DeleteFunc(d.files, func(name string, _ File) bool {
+	maps.DeleteFunc(d.files, func(name string, _ configdata.File) bool {
 		return !slices.ContainsFunc(used, func(k fileKey) bool { return k.path == name })
 	})
 }
 
 // Document returns the draft as the next revision of a site's settings. It has only the files that are in use.
-func (d *Draft) Document(site string, revision int64, trial time.Duration) (*Document, error) {
+func (d *Draft) Document(site string, revision int64, trial time.Duration) (*configdata.Document, error) {
 	text, err := toml.Marshal(d.values)
 	d.dropUnused()
-	return &Document{Site: site, Revision: revision, Trial: trial, Text: string(text), Files: d.files}, err
+	return &configdata.Document{Site: site, Revision: revision, Trial: trial, Text: string(text), Files: d.files}, err
 }
 
 // fileKey is an option that names a file.
@@ -356,7 +356,7 @@ func fileKeys(at string, v any) (all []fileKey) {
 func join(table, key string) string { return strings.TrimPrefix(table+"."+key, ".") }
 
 // Streams returns the keys that the document sets, for each of its streams. The document may be nil.
-func Streams(d *Document) map[string]map[string]any {
+func Streams(d *configdata.Document) map[string]map[string]any {
 	all := map[string]map[string]any{}
 	if d == nil {
 		return all
@@ -372,7 +372,7 @@ func Streams(d *Document) map[string]map[string]any {
 
 // ChangedOptions returns the names of the options that differ between two documents, sorted. A list of tables counts as one option,
 // except for streams. Either document may be nil.
-func ChangedOptions(a, b *Document) (names []string) {
+func ChangedOptions(a, b *configdata.Document) (names []string) {
 	before, after := optionsOf(a), optionsOf(b)
 	for _, name := range slices.Concat(slices.Collect(maps.Keys(before)), slices.Collect(maps.Keys(after))) {
 		if !reflect.DeepEqual(before[name], after[name]) {
@@ -384,7 +384,7 @@ func ChangedOptions(a, b *Document) (names []string) {
 }
 
 // optionsOf returns the values of a document by their paths, with checksums in place of the names of files.
-func optionsOf(d *Document) map[string]any {
+func optionsOf(d *configdata.Document) map[string]any {
 	if d == nil {
 		return nil
 	}

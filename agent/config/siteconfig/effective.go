@@ -211,7 +211,7 @@ func (c *changer) streams(before, after any) error {
 }
 
 func (c *changer) errorAt(path, hint, problem string) error {
-	errs := config.Errors{{File: config.SiteConfigName, Key: path, Problem: problem, Hint: hint}}
+	errs := configdata.Errors{{File: config.SiteConfigName, Key: path, Problem: problem, Hint: hint}}
 	config.Layers{}.Locate(errs, c.from.file, []byte(c.from.text))
 	if errs[0].Line == 0 {
 		errs[0].File = cmp.Or(c.from.file, errs[0].File)
@@ -227,7 +227,7 @@ const maxSnapshotFileBytes = 4 << 20
 
 // NewSnapshot reads the files of a gateway with this data directory. It leaves out the overlay, which is for this gateway alone,
 // and the content of the password file: its users are in the user store.
-func NewSnapshot(l config.Layers, data string) (*Snapshot, error) {
+func NewSnapshot(l config.Layers, data string) (*configdata.Snapshot, error) {
 	dir := "."
 	if l.Local = l.Local[:min(1, len(l.Local))]; len(l.Local) > 0 {
 		dir = filepath.Dir(l.Local[0].Name)
@@ -253,7 +253,7 @@ func NewSnapshot(l config.Layers, data string) (*Snapshot, error) {
 		}
 		options[i].Value, options[i].Written = SnapshotDir+files.nameFile(portableName(path), configdata.NewFile(content)), nil
 	}
-	s := &Snapshot{Text: format(options, nil), Files: map[string][]byte{}}
+	s := &configdata.Snapshot{Text: format(options, nil), Files: map[string][]byte{}}
 	for name, f := range files.files {
 		s.Files[name] = f.Content
 	}
@@ -262,7 +262,7 @@ func NewSnapshot(l config.Layers, data string) (*Snapshot, error) {
 
 // Restore makes the changes that lead from the snapshot current, which is that of the gateway with the layers l, to want. As with
 // Edit, the site config only gets the options that differ. file names want.Text in errors, which are config.Errors.
-func (d *Draft) Restore(l config.Layers, current, want *Snapshot, file string) error {
+func (d *Draft) Restore(l config.Layers, current, want *configdata.Snapshot, file string) error {
 	before, err := snapshotValues(current, config.SiteConfigName)
 	if err != nil {
 		return err
@@ -271,17 +271,17 @@ func (d *Draft) Restore(l config.Layers, current, want *Snapshot, file string) e
 	if err != nil {
 		return err
 	}
-	return d.change(l, before, after, &fileSource{file: file, text: want.Text, read: func(path string) (File, error) {
+	return d.change(l, before, after, &fileSource{file: file, text: want.Text, read: func(path string) (configdata.File, error) {
 		content, ok := want.Files[filepath.Base(path)]
 		if !ok {
-			return File{}, fmt.Errorf("the backup has no file %q", SnapshotDir+filepath.Base(path))
+			return configdata.File{}, fmt.Errorf("the backup has no file %q", SnapshotDir+filepath.Base(path))
 		}
 		return configdata.NewFile(content), nil
 	}})
 }
 
 // values parses the text. Each path begins with the checksum of its file, so that equal values mean equal files.
-func snapshotValues(s *Snapshot, file string) (map[string]any, error) {
+func snapshotValues(s *configdata.Snapshot, file string) (map[string]any, error) {
 	values, err := config.ParseValues(file, []byte(s.Text))
 	for _, k := range fileKeys("", values) {
 		name := filepath.Base(k.path)

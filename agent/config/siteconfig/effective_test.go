@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/gossip/base/await"
 )
 
@@ -41,7 +42,7 @@ password_file = "gw.pem"
 type gateway struct {
 	t        *testing.T
 	sources  config.Sources
-	document *Document
+	document *configdata.Document
 }
 
 func newGateway(t *testing.T, text string) *gateway {
@@ -50,7 +51,7 @@ func newGateway(t *testing.T, text string) *gateway {
 	for name, content := range map[string]string{"cistern.toml": text, "acl": "topic #", "gw.pem": "key"} {
 		await.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600))
 	}
-	return &gateway{t, config.Sources{File: filepath.Join(dir, "cistern.toml"), Data: filepath.Join(dir, "data")}, new(Document)}
+	return &gateway{t, config.Sources{File: filepath.Join(dir, "cistern.toml"), Data: filepath.Join(dir, "data")}, new(configdata.Document)}
 }
 
 func (g *gateway) effective() config.Config {
@@ -167,7 +168,7 @@ func TestApplyShown(t *testing.T) {
 
 // A snapshot gives another gateway the same configuration and files, and undoes later changes at its own.
 func TestRestore(t *testing.T) {
-	snapshot := func(g *gateway) *Snapshot {
+	snapshot := func(g *gateway) *configdata.Snapshot {
 		s, err := NewSnapshot(g.layers(), g.sources.Data)
 		await.NoError(t, err)
 		return s
@@ -193,7 +194,7 @@ func TestEffectiveIsCommitted(t *testing.T) {
 	await.NoError(t, err)
 	committed := "info"
 	for i, level := range []string{"debug", "warn", "error"} {
-		d := &Document{Revision: int64(i + 1), Trial: TrialDefault, Text: "log.level = '" + level + "'"}
+		d := &configdata.Document{Revision: int64(i + 1), Trial: configdata.TrialDefault, Text: "log.level = '" + level + "'"}
 		_, err := f.Begin(d)
 		await.NoError(t, err)
 		for _, end := range []func() error{
@@ -224,10 +225,10 @@ func TestEditSendsNoFileThatGatewayChooses(t *testing.T) {
 	listener := "[[mqtt.listener]]\naddress = ':1'\n"
 	option := "cert_file = '" + secret + "'\n"
 	for name, l := range map[string]config.Layers{
-		"local":     {Local: []config.Text{{Name: "f", Text: listener + option}}},
+		"local":     {Local: []configdata.Text{{Name: "f", Text: listener + option}}},
 		"site":      {Site: listener + option},
-		"variable":  {Local: []config.Text{{Name: "f", Text: listener + "cert_file = '${X}'"}}, Env: map[string]string{"X": secret}},
-		"file name": {Local: []config.Text{{Name: "f\n" + option + "#", Text: listener}}},
+		"variable":  {Local: []configdata.Text{{Name: "f", Text: listener + "cert_file = '${X}'"}}, Env: map[string]string{"X": secret}},
+		"file name": {Local: []configdata.Text{{Name: "f\n" + option + "#", Text: listener}}},
 	} {
 		d := newDraft()
 		_ = d.Edit(l, "edited", Editable(l)+"[[mqtt.listener]]\naddress = ':2'\n") // an error is fine

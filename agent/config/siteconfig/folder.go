@@ -40,13 +40,13 @@ type Folder struct {
 	check func(config.Config) error // a further check of a configuration with a new document
 
 	mu      sync.Mutex
-	state   State
+	state   configdata.State
 	lock    io.Closer     // nil before there are settings
 	running config.Config // with which this process was started
 	layers  config.Layers // of the configuration in effect
 	ignored []string
 
-	rolledBack *Document // see RolledBackAtStart
+	rolledBack *configdata.Document // see RolledBackAtStart
 }
 
 // ErrInUse is the error of Open if another process uses the folder.
@@ -84,13 +84,13 @@ func (f *Folder) Pattern() string { return f.path(filesDir) + "*" }
 
 // recoverState returns a state for the files that are in effect, or that were before a trial. It replaces a damaged
 // stateFile, so that the gateway can start. The document has revision 0, so the site's settings replace it.
-func (f *Folder) recoverState() (State, error) {
+func (f *Folder) recoverState() (configdata.State, error) {
 	for _, dir := range []string{formerDir, filesDir} {
 		entries, err := os.ReadDir(f.path(dir))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		d := &Document{Files: map[string]File{}}
+		d := &configdata.Document{Files: map[string]configdata.File{}}
 		for _, e := range entries {
 			content, readErr := os.ReadFile(filepath.Join(f.path(dir), e.Name()))
 			err = errors.Join(err, readErr)
@@ -98,9 +98,9 @@ func (f *Folder) recoverState() (State, error) {
 		}
 		d.Text = string(d.Files[textFile].Content)
 		delete(d.Files, textFile)
-		return State{Current: d}, err
+		return configdata.State{Current: d}, err
 	}
-	return State{}, nil
+	return configdata.State{}, nil
 }
 
 func (f *Folder) path(name string) string { return filepath.Join(f.data, name) }
@@ -114,14 +114,14 @@ func (f *Folder) takeLock() (err error) {
 }
 
 // State returns the stored state. Do not change the documents.
-func (f *Folder) State() State {
+func (f *Folder) State() configdata.State {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.state
 }
 
 // save stores a new state.
-func (f *Folder) save(s State) error {
+func (f *Folder) save(s configdata.State) error {
 	text, err := json.Marshal(&s)
 	if err == nil {
 		err = f.takeLock()
@@ -138,7 +138,7 @@ func (f *Folder) save(s State) error {
 
 // saveOrRefuse stores a new state. If that fails, no trial begins, since a crash would not end it. The gateway starts with
 // its former settings.
-func (f *Folder) saveOrRefuse(s State) {
+func (f *Folder) saveOrRefuse(s configdata.State) {
 	if err := f.save(s); err != nil {
 		if s.Trial != nil {
 			refuse(&s, err.Error())
@@ -189,7 +189,7 @@ func (f *Folder) allowRetry() {
 }
 
 // RolledBackAtStart returns the document that Start has rolled back, or nil.
-func (f *Folder) RolledBackAtStart() *Document {
+func (f *Folder) RolledBackAtStart() *configdata.Document {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.rolledBack
@@ -254,7 +254,7 @@ func (f *Folder) removeDir(name string) error {
 }
 
 // useFormer replaces the files by those that Begin has kept, if they belong to d. It also works on a full disk.
-func (f *Folder) useFormer(d *Document) error {
+func (f *Folder) useFormer(d *configdata.Document) error {
 	if err := writeDocument(d, f.path(formerDir), ""); err != nil { // writes nothing if they are the same
 		return err
 	}
@@ -266,7 +266,7 @@ func (f *Folder) useFormer(d *Document) error {
 
 // writeDocument writes the document's text and files into a folder, and removes other files there. Files that are the same in the
 // folder like get the same modification time.
-func writeDocument(d *Document, dir, like string) error {
+func writeDocument(d *configdata.Document, dir, like string) error {
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -299,14 +299,14 @@ func writeDocument(d *Document, dir, like string) error {
 }
 
 // Validate returns the configuration that this gateway would have with a document, and its errors.
-func (f *Folder) Validate(d *Document) (config.Config, error) {
+func (f *Folder) Validate(d *configdata.Document) (config.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.try(d)
 }
 
 // try is Validate. A nil document stands for none.
-func (f *Folder) try(d *Document) (next config.Config, err error) {
+func (f *Folder) try(d *configdata.Document) (next config.Config, err error) {
 	defer os.RemoveAll(f.path(trialDir))
 	path := ""
 	if d != nil {
@@ -331,7 +331,7 @@ func (f *Folder) needsRestart(next *config.Config) bool {
 
 // Begin starts the trial of a document. If needsRestart is true, the next process runs it. Otherwise the gateway has to
 // read its configuration again.
-func (f *Folder) Begin(d *Document) (needsRestart bool, err error) {
+func (f *Folder) Begin(d *configdata.Document) (needsRestart bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	next, err := f.try(d)
@@ -339,21 +339,21 @@ func (f *Folder) Begin(d *Document) (needsRestart bool, err error) {
 		return false, err
 	}
 	s := f.state
-	if err := writeDocument(cmp.Or(s.Current, new(Document)), f.path(formerDir), f.path(filesDir)); err != nil {
+	if err := writeDocument(cmp.Or(s.Current, new(configdata.Document)), f.path(formerDir), f.path(filesDir)); err != nil {
 		return false, err
 	}
 	// A wrong certificate shows only in a new connection, and the operator could not correct it afterwards.
-	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(Document)).Files, configdata.IsSameFile)
+	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(configdata.Document)).Files, configdata.IsSameFile)
 	needsRestart = f.needsRestart(&next) || d.Derived != nil && !d.Confirmed && hasNewFiles
 	s.Trial, s.Started = d, !needsRestart
 	return needsRestart, f.save(s)
 }
 
 // Accept ends the trial: the gateway keeps the document.
-func (f *Folder) Accept(confirmed *Document) error {
+func (f *Folder) Accept(confirmed *configdata.Document) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err := f.save(State{Current: confirmed}); err != nil {
+	if err := f.save(configdata.State{Current: confirmed}); err != nil {
 		return err
 	}
 	return os.RemoveAll(f.path(formerDir))
@@ -361,7 +361,7 @@ func (f *Folder) Accept(confirmed *Document) error {
 
 // Refuse ends the trial: the gateway returns to its former settings, as after Begin. If no trial runs, Refuse notes that d
 // can't be used here.
-func (f *Folder) Refuse(d *Document, reason string) (needsRestart bool, err error) {
+func (f *Folder) Refuse(d *configdata.Document, reason string) (needsRestart bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s := f.state
@@ -381,12 +381,12 @@ func (f *Folder) Refuse(d *Document, reason string) (needsRestart bool, err erro
 }
 
 // refuse ends the trial with a reason.
-func refuse(s *State, reason string) {
+func refuse(s *configdata.State, reason string) {
 	d := s.Trial
 	tries := 1
 	if r := s.Refused; r != nil && r.Site == d.Site && r.Revision == d.Revision && r.Confirmed == d.Confirmed {
 		tries += r.Tries
 	}
-	s.Refused = &Refusal{Site: d.Site, Revision: d.Revision, Confirmed: d.Confirmed, Tries: tries, Reason: reason}
+	s.Refused = &configdata.Refusal{Site: d.Site, Revision: d.Revision, Confirmed: d.Confirmed, Tries: tries, Reason: reason}
 	s.Trial, s.Started = nil, false
 }

@@ -17,15 +17,15 @@ import (
 
 func edit(t *testing.T, text string) *Draft {
 	t.Helper()
-	d, err := Edit(&Document{Text: text})
+	d, err := Edit(&configdata.Document{Text: text})
 	await.NoError(t, err)
 	return d
 }
 
 // document returns a draft as a document that passes Check.
-func document(t *testing.T, d *Draft, revision int64) *Document {
+func document(t *testing.T, d *Draft, revision int64) *configdata.Document {
 	t.Helper()
-	next, err := d.Document("", revision, TrialDefault)
+	next, err := d.Document("", revision, configdata.TrialDefault)
 	await.NoError(t, err)
 	return next
 }
@@ -124,17 +124,17 @@ func TestFilesGoAlong(t *testing.T) {
 
 // site is a simulated site. Each of its gateways takes the steps of a real one.
 type simulated struct {
-	Site
-	states map[string]*State
+	configdata.Site
+	states map[string]*configdata.State
 	broken map[string]bool // gateways that don't work with new settings
 	starts []string        // in order
 }
 
 func newSimulated(names ...string) *simulated {
-	s := &simulated{Site: Site{Alive: names, Reports: map[string]Report{}}, states: map[string]*State{}, broken: map[string]bool{}}
+	s := &simulated{Site: configdata.Site{Alive: names, Reports: map[string]configdata.Report{}}, states: map[string]*configdata.State{}, broken: map[string]bool{}}
 	for _, n := range names {
-		s.states[n] = &State{}
-		s.Reports[n] = Report{Phase: Running}
+		s.states[n] = &configdata.State{}
+		s.Reports[n] = configdata.Report{Phase: configdata.Running}
 	}
 	return s
 }
@@ -143,12 +143,12 @@ func newSimulated(names ...string) *simulated {
 func (s *simulated) step(name string) bool {
 	state, before := s.states[name], s.Reports[name]
 	if state.Trial == nil {
-		if d := s.Next(state); d != nil && before.Phase == Ready && before.Revision == d.Revision && s.MayStart(name, d) {
+		if d := s.Next(state); d != nil && before.Phase == configdata.Ready && before.Revision == d.Revision && s.MayStart(name, d) {
 			state.Trial = d
 			s.starts = append(s.starts, name)
 		}
 	} else if c := s.Confirmed; c != nil && c.Revision == state.Trial.Revision && !s.broken[name] {
-		*state = State{Current: c}
+		*state = configdata.State{Current: c}
 	} else if s.IsCancelled(state.Trial) {
 		refuse(state, "cancelled")
 	}
@@ -174,7 +174,7 @@ func (s *simulated) settle(t *testing.T) {
 func TestOneGatewayAfterTheOther(t *testing.T) {
 	s := newSimulated("a", "b", "c")
 	s.Alive = []string{"a", "c"} // b is off
-	first := &Document{Revision: s.NextRevision()}
+	first := &configdata.Document{Revision: s.NextRevision()}
 	s.Proposed = first
 	s.broken["a"] = true
 	s.settle(t)
@@ -184,24 +184,24 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 	refuse(s.states["a"], "broken")
 	s.broken["a"] = false
 	s.settle(t)
-	if r := s.Reports["a"]; len(s.starts) != 1 || r.Phase != Refused || r.Reason != "broken" || s.Reports["c"].Phase != Ready {
+	if r := s.Reports["a"]; len(s.starts) != 1 || r.Phase != configdata.Refused || r.Reason != "broken" || s.Reports["c"].Phase != configdata.Ready {
 		t.Errorf("after the refusal: started %v, reports %v; want no other start", s.starts, s.Reports)
 	}
 	s.Cancelled.Revision = 1
 	s.settle(t)
 
-	s.Proposed = &Document{Revision: s.NextRevision()}
+	s.Proposed = &configdata.Document{Revision: s.NextRevision()}
 	s.starts = nil
 	s.settle(t)
 	if s.Proposed.Revision != 2 || !slices.Equal(s.starts, []string{"a", "c"}) || len(s.Missing(2)) > 0 {
 		t.Errorf("second revision %d: started %v, missing %v; want both", s.Proposed.Revision, s.starts, s.Missing(2))
 	}
-	s.Confirmed = &Document{Revision: 2, Confirmed: true}
+	s.Confirmed = &configdata.Document{Revision: 2, Confirmed: true}
 	s.settle(t)
 	s.Alive = []string{"a", "b", "c"} // b returns
 	s.settle(t)
 	for name, state := range s.states {
-		if state.Current == nil || state.Current.Revision != 2 || state.Trial != nil || s.Reports[name].Phase != Running {
+		if state.Current == nil || state.Current.Revision != 2 || state.Trial != nil || s.Reports[name].Phase != configdata.Running {
 			t.Errorf("%s: got %+v, want revision 2", name, state)
 		}
 	}
@@ -210,7 +210,7 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 // While a gateway that was off starts with confirmed settings, no other one does.
 func TestLateGatewaysTakeTurns(t *testing.T) {
 	s := newSimulated("a", "b", "c")
-	s.Confirmed = &Document{Revision: 4, Confirmed: true}
+	s.Confirmed = &configdata.Document{Revision: 4, Confirmed: true}
 	s.broken["b"] = true
 	s.settle(t)
 	if !slices.Equal(s.starts, []string{"a", "b"}) {
@@ -220,7 +220,7 @@ func TestLateGatewaysTakeTurns(t *testing.T) {
 		refuse(s.states["b"], "broken")
 		s.settle(t)
 	}
-	if got := s.starts; !slices.Equal(got[len(got)-1:], []string{"c"}) || s.Reports["b"].Phase != Refused || s.states["b"].Refused.Tries != configdata.MaxTries {
+	if got := s.starts; !slices.Equal(got[len(got)-1:], []string{"c"}) || s.Reports["b"].Phase != configdata.Refused || s.states["b"].Refused.Tries != configdata.MaxTries {
 		t.Errorf("started %v, reports %v; want b to give up, and c to start", s.starts, s.Reports)
 	}
 }
@@ -290,16 +290,18 @@ func TestFolder(t *testing.T) {
 }
 
 func TestValidateDocument(t *testing.T) {
-	good := func() *Document {
-		return &Document{Revision: 1, Trial: time.Minute, Files: map[string]File{"a": configdata.NewFile([]byte("x"))}}
+	good := func() *configdata.Document {
+		return &configdata.Document{Revision: 1, Trial: time.Minute, Files: map[string]configdata.File{"a": configdata.NewFile([]byte("x"))}}
 	}
-	for name, change := range map[string]func(*Document){
-		"revision":    func(d *Document) { d.Revision = 0 },
-		"short trial": func(d *Document) { d.Trial = time.Second },
-		"long trial":  func(d *Document) { d.Trial = 48 * time.Hour },
-		"folder":      func(d *Document) { d.Files["../a"] = d.Files["a"] },
-		"own name":    func(d *Document) { d.Files[textFile] = d.Files["a"] },
-		"content":     func(d *Document) { d.Files["a"] = File{SHA256: d.Files["a"].SHA256, Content: []byte("y")} },
+	for name, change := range map[string]func(*configdata.Document){
+		"revision":    func(d *configdata.Document) { d.Revision = 0 },
+		"short trial": func(d *configdata.Document) { d.Trial = time.Second },
+		"long trial":  func(d *configdata.Document) { d.Trial = 48 * time.Hour },
+		"folder":      func(d *configdata.Document) { d.Files["../a"] = d.Files["a"] },
+		"own name":    func(d *configdata.Document) { d.Files[textFile] = d.Files["a"] },
+		"content": func(d *configdata.Document) {
+			d.Files["a"] = configdata.File{SHA256: d.Files["a"].SHA256, Content: []byte("y")}
+		},
 	} {
 		d := good()
 		change(d)
@@ -314,9 +316,9 @@ func TestValidateDocument(t *testing.T) {
 
 // Two operators may get the same revision from different gateways. A gateway keeps only the settings that it has tried.
 func TestConfirmedIsOther(t *testing.T) {
-	trial := &Document{Revision: 3, Text: "a = 1"}
+	trial := &configdata.Document{Revision: 3, Text: "a = 1"}
 	for text, isSame := range map[string]bool{"a = 1": true, "a = 2": false} {
-		s := Site{Confirmed: &Document{Revision: 3, Text: text, Confirmed: true}}
+		s := configdata.Site{Confirmed: &configdata.Document{Revision: 3, Text: text, Confirmed: true}}
 		if s.IsConfirmed(trial) != isSame || s.IsCancelled(trial) == isSame {
 			t.Errorf("%s: got confirmed %t, cancelled %t", text, s.IsConfirmed(trial), s.IsCancelled(trial))
 		}
@@ -396,7 +398,7 @@ func TestDamagedState(t *testing.T) {
 		t.Errorf("got level %s, want the settings from before the damage", c.Log.Level)
 	}
 	state := f.State()
-	if next := (&Site{Confirmed: confirmed}).Next(&state); next != confirmed {
+	if next := (&configdata.Site{Confirmed: confirmed}).Next(&state); next != confirmed {
 		t.Errorf("got next %+v, want the settings of the site", next)
 	}
 	if _, err := f.Begin(document(t, edit(t, "log.level = 'error'"), 2)); err != nil {
@@ -420,7 +422,7 @@ func TestDamagedState(t *testing.T) {
 // A gateway that has given up a committed document tries it once more after each start, except for the restart of the rollback.
 func TestRetryAfterRepair(t *testing.T) {
 	base, dir := loadEmpty(t), t.TempDir()
-	site := &Site{Confirmed: document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 1)}
+	site := &configdata.Site{Confirmed: document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 1)}
 	site.Confirmed.Confirmed = true
 	f, _ := start(t, dir, base)
 	restart := func(wantRetry bool) {

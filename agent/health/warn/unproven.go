@@ -5,11 +5,12 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 
-var doubtTexts = map[drain.Doubt]string{
+var doubtTexts = map[status.Doubt]string{
 	drain.DoubtUnknown:   "sent again, since the gateway could not find out whether upstream had them",
 	drain.DoubtOrphaned:  "the end of an orphaned log",
 	drain.DoubtParked:    "parked when the gateway changed its site or name",

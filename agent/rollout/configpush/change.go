@@ -18,6 +18,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
 )
@@ -36,12 +37,12 @@ type Options struct {
 type Change struct {
 	Options
 	Client *api.Client
-	Site   *siteconfig.Site
+	Site   *configdata.Site
 	Layers config.Layers // of the gateway, with the committed site config
 	Draft  *siteconfig.Draft
 
 	File, Text string               // the source of the edits, for positions in errors; "" if there is none
-	Next       *siteconfig.Document // set by Prepare; nil if nothing changes
+	Next       *configdata.Document // set by Prepare; nil if nothing changes
 }
 
 // Begin reads the current config from a gateway.
@@ -59,14 +60,14 @@ func Begin(ctx context.Context, client *api.Client, o Options) (ch *Change, err 
 }
 
 // Committed returns the site config that is in effect. It is never nil.
-func (ch *Change) Committed() *siteconfig.Document {
-	return cmp.Or(ch.Site.Confirmed, ch.Site.Inherited, new(siteconfig.Document))
+func (ch *Change) Committed() *configdata.Document {
+	return cmp.Or(ch.Site.Confirmed, ch.Site.Inherited, new(configdata.Document))
 }
 
 // NeedsReview reports whether d has options that key has not signed. A change signs the whole site config, so the operator
 // should read it first: a stolen gateway may have returned a forged one.
-func NeedsReview(d *siteconfig.Document, key *operator.Key) bool {
-	if key == nil || d.HasSameSettings(new(siteconfig.Document)) {
+func NeedsReview(d *configdata.Document, key *operator.Key) bool {
+	if key == nil || d.HasSameSettings(new(configdata.Document)) {
 		return false
 	}
 	return siteconfig.Verify(d, operator.PublicKeys{key.Public()}) != nil
@@ -87,7 +88,7 @@ func (ch *Change) Prepare(ctx context.Context) error {
 	if err != nil {
 		return &Error{Reason: NotValidated, Err: err}
 	}
-	if errs = slices.DeleteFunc(errs, func(e *config.Error) bool { return e == nil }); len(errs) > 0 {
+	if errs = slices.DeleteFunc(errs, func(e *configdata.Error) bool { return e == nil }); len(errs) > 0 {
 		after := ch.Layers
 		after.Site = next.Text
 		after.Locate(errs, ch.File, []byte(ch.Text))
@@ -131,7 +132,7 @@ func (ch *Change) Diff(ctx context.Context) (own string, others []GatewayDiff) {
 
 // diff returns the change of a gateway's effective configuration as a unified diff, without its header.
 func (ch *Change) diff(l config.Layers) string {
-	format := func(site string, d *siteconfig.Document) string {
+	format := func(site string, d *configdata.Document) string {
 		l.Site = site
 		return config.Format(l.Options(false), func(o config.Option) string {
 			path, _ := o.Value.(string)

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
@@ -21,7 +21,7 @@ import (
 type push struct {
 	client   *api.Client
 	key      *operator.Key // nil if the operator has none
-	document *siteconfig.Document
+	document *configdata.Document
 	logf     Logf
 	printed  map[string]string // the last line of each gateway
 	force    bool              // see api.Proposal
@@ -68,7 +68,7 @@ func (t *push) takeBack(ctx context.Context, reason error) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
 	for {
-		cancelErr := api.CancelSettings.Send(ctx, t.client, siteconfig.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
+		cancelErr := api.CancelSettings.Send(ctx, t.client, configdata.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
 		site, err := api.GetSettings.Send(ctx, t.client)
 		switch {
 		case err == nil && t.isInEffect(site):
@@ -85,7 +85,7 @@ func (t *push) takeBack(ctx context.Context, reason error) error {
 }
 
 // isInEffect reports whether the site has confirmed the document, and prints that.
-func (t *push) isInEffect(site *siteconfig.Site) bool {
+func (t *push) isInEffect(site *configdata.Site) bool {
 	if site.Confirmed == nil || site.Confirmed.Revision != t.document.Revision {
 		return false
 	}
@@ -132,7 +132,7 @@ func (t *push) confirm(ctx context.Context) error {
 }
 
 // notInTime returns an error text for gateways that don't run the document.
-func notInTime(site *siteconfig.Site, missing []string) string {
+func notInTime(site *configdata.Site, missing []string) string {
 	var all []string
 	for _, name := range missing {
 		if r := site.Reports[name]; r.Reason != "" {
@@ -171,7 +171,7 @@ func (t *push) printWait(reason string) {
 }
 
 // sign signs a document, if the operator has a key.
-func (t *push) sign(d *siteconfig.Document) {
+func (t *push) sign(d *configdata.Document) {
 	if t.key != nil {
 		d.Sign(t.key)
 	}
@@ -186,18 +186,18 @@ func (t *push) sendConfirmation(ctx context.Context) error {
 }
 
 // show prints the gateways' progress. It returns an error if one of them has refused the document.
-func (t *push) show(site *siteconfig.Site) error {
+func (t *push) show(site *configdata.Site) error {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
 		r := site.Reports[name]
 		if r.Revision != t.document.Revision {
 			continue
 		}
-		if r.Phase == siteconfig.Refused {
+		if r.Phase == configdata.Refused {
 			return fmt.Errorf("%s %s", name, DescribeReport(r))
 		}
 		short := r
 		short.Reason = ""
-		if line := DescribeReport(short); r.Phase != siteconfig.Ready && t.printed[name] != line {
+		if line := DescribeReport(short); r.Phase != configdata.Ready && t.printed[name] != line {
 			t.printed[name] = line
 			t.logf("%s: %s", name, line)
 		}
@@ -206,10 +206,10 @@ func (t *push) show(site *siteconfig.Site) error {
 }
 
 // DescribeReport returns a gateway's state during a rollout, to follow the gateway's name.
-func DescribeReport(r siteconfig.Report) string {
-	text := map[siteconfig.Phase]string{
-		siteconfig.Ready: "can use revision %d", siteconfig.Starting: "starts with revision %d",
-		siteconfig.Running: "runs revision %d", siteconfig.Refused: "does not use revision %d",
+func DescribeReport(r configdata.Report) string {
+	text := map[configdata.Phase]string{
+		configdata.Ready: "can use revision %d", configdata.Starting: "starts with revision %d",
+		configdata.Running: "runs revision %d", configdata.Refused: "does not use revision %d",
 	}[r.Phase]
 	if r.Revision == 0 {
 		return "runs without settings of the site"

@@ -11,7 +11,7 @@ import (
 
 	"cistern/agent/admin"
 	"cistern/agent/api"
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
@@ -20,28 +20,28 @@ import (
 // fakeSettings is a site of one gateway that runs each document at once. It is cut off from the others while it is asked to
 // confirm one: the answer is an error, and the order is lost or carried out later.
 type fakeSettings struct {
-	site      siteconfig.Site
+	site      configdata.Site
 	isLost    bool
-	confirmed *siteconfig.Document // carried out before the cancellation
+	confirmed *configdata.Document // carried out before the cancellation
 }
 
-func (f *fakeSettings) Settings(context.Context) (*siteconfig.Site, error) { return &f.site, nil }
+func (f *fakeSettings) Settings(context.Context) (*configdata.Site, error) { return &f.site, nil }
 
 func (f *fakeSettings) Propose(_ context.Context, p api.Proposal) error {
 	d := p.Document
 	f.site.Proposed = &d
-	f.site.Reports = map[string]siteconfig.Report{"a": {Revision: d.Revision, Phase: siteconfig.Running}}
+	f.site.Reports = map[string]configdata.Report{"a": {Revision: d.Revision, Phase: configdata.Running}}
 	return nil
 }
 
-func (f *fakeSettings) Confirm(_ context.Context, d siteconfig.Document) error {
+func (f *fakeSettings) Confirm(_ context.Context, d configdata.Document) error {
 	if !f.isLost {
 		f.confirmed = &d
 	}
 	return errors.New("the change is not confirmed yet, and may still be made")
 }
 
-func (f *fakeSettings) Cancel(_ context.Context, c siteconfig.Cancellation) error {
+func (f *fakeSettings) Cancel(_ context.Context, c configdata.Cancellation) error {
 	f.site.Confirmed = f.confirmed
 	if f.site.Confirmed != nil {
 		return errors.New("not on trial")
@@ -54,7 +54,7 @@ func (f *fakeSettings) Cancel(_ context.Context, c siteconfig.Cancellation) erro
 func TestLostConfirmation(t *testing.T) {
 	for _, isLost := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
-			site := &fakeSettings{site: siteconfig.Site{Alive: []string{"a"}}, isLost: isLost}
+			site := &fakeSettings{site: configdata.Site{Alive: []string{"a"}}, isLost: isLost}
 			l := porttest.NewPipe()
 			server := &admin.Server{Remote: l, AdmitOperator: admitAll}
 			api.GetSettings.Handle(server, site.Settings)
@@ -64,7 +64,7 @@ func TestLostConfirmation(t *testing.T) {
 			api.CancelSettings.Handle(server, site.Cancel)
 			serve(t, server)
 			var out strings.Builder
-			trial := &push{client: api.NewRemoteClient("a", l.Dial), document: &siteconfig.Document{Revision: 1, Trial: siteconfig.TrialDefault},
+			trial := &push{client: api.NewRemoteClient("a", l.Dial), document: &configdata.Document{Revision: 1, Trial: configdata.TrialDefault},
 				logf: func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }, printed: map[string]string{}}
 			err := trial.run(t.Context())
 			if isInEffect := strings.Contains(out.String(), "revision 1 is in effect"); isInEffect == isLost || (err != nil) != isLost {

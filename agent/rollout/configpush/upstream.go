@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/uplink/sender"
 	"cistern/bridge/auth/operator"
@@ -34,7 +35,7 @@ func UpstreamCommand(ctx context.Context, o *siteconfig.Order, site string, by *
 var ErrBadResponse = errors.New("the site's answer can't be read")
 
 // UpstreamOutcome returns the outcome in the delivery receipt of an [UpstreamCommand], or [ErrBadResponse].
-func UpstreamOutcome(r *downlink.Receipt) (outcome siteconfig.Outcome, err error) {
+func UpstreamOutcome(r *downlink.Receipt) (outcome configdata.Outcome, err error) {
 	if err := json.Unmarshal(r.Answer, &outcome); err != nil {
 		return outcome, ErrBadResponse
 	}

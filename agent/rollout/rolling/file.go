@@ -13,7 +13,7 @@ import (
 
 // File is a package file with its signature. The gateway verifies the signature, since it has the public key.
 type File struct {
-	upgrade.Package
+	api.Package
 	Path      string
 	Size      int64           // in bytes
 	Signature string          // for any gateway; "" for a downgrade
@@ -40,7 +40,7 @@ func (u *File) String() string {
 }
 
 // send uploads the file to a gateway. It also writes the bytes that were sent to meter. installed is the gateway's package.
-func (u *File) send(ctx context.Context, client *api.Client, installed upgrade.Package, meter io.Writer) (err error) {
+func (u *File) send(ctx context.Context, client *api.Client, installed api.Package, meter io.Writer) (err error) {
 	signature := u.Signature
 	if u.Signer != nil {
 		if signature, err = u.Signer.Sign(u.Path, upgrade.DowngradeNamespace(installed.Installation)); err != nil {

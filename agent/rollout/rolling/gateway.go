@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 )
@@ -35,7 +34,7 @@ type Gateway struct {
 // Apply installs the package and waits for the result. s is the gateway's current state. If an earlier call was
 // interrupted, Apply resumes it. A failure is an [*Error].
 func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
-	switch isTrying := s.Last.Result == upgrade.Trying; {
+	switch isTrying := s.Last.Result == api.UpgradeTrying; {
 	case s.Architecture != u.File.Architecture:
 		return &Error{Reason: WrongArchitecture, Err: fmt.Errorf("the package is for %s, and %s needs %s", u.File.Architecture, u.Name, human.Printable(s.Architecture))}
 	case isTrying && s.Last.Version == u.File.Version:
@@ -85,10 +84,10 @@ func (u *Gateway) awaitResult(called context.Context, formerID string) error {
 		s, err := api.GetUpdateState.Send(ctx, u.Client)
 		switch {
 		case err != nil || s.Last.ID == formerID: // it is stopping or starting
-		case s.Last.Result == upgrade.Good && s.Version == u.File.Version:
+		case s.Last.Result == api.UpgradeGood && s.Version == u.File.Version:
 			u.Progress.Logf("%s: good: it runs version %s", u.Name, u.File.Version)
 			return nil
-		case s.Last.Result != upgrade.Trying:
+		case s.Last.Result != api.UpgradeTrying:
 			return &Error{Reason: RolledBack, Err: fmt.Errorf("%s went back to version %s: %s", u.Name, human.Printable(s.Version), human.Printable(s.Last.Why))}
 		case s.Version == u.File.Version && DescribeHealth(s) != printed:
 			printed = DescribeHealth(s)

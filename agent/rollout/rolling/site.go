@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 )
@@ -121,7 +120,7 @@ func (r *Site) inspect(ctx context.Context, t *Target, state string) error {
 	case err != nil && state == api.MemberAlive:
 		return &Error{Reason: VersionUnknown, Err: fmt.Errorf("can't get the version of %s: %w", t.Name, err)}
 	case err != nil: // the rollout does not start before it is back
-	case s.Last.Result == upgrade.Trying:
+	case s.Last.Result == api.UpgradeTrying:
 		if s.Last.Version != r.File.Version { // it may restart at any moment
 			r.Blocker = cmp.Or(r.Blocker, t.Name+" has version "+human.Printable(s.Last.Version)+" on trial")
 		}

@@ -18,7 +18,6 @@ import (
 
 	"cistern/agent/admin"
 	"cistern/agent/api"
-	"cistern/agent/rollout/upgrade"
 	"cistern/agent/rollout/upgrade/upgradetest"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
@@ -125,7 +124,7 @@ func (f *fakePackage) Install(_ context.Context, o api.InstallOrder) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.state.Version, f.state.Last = o.Version, upgrade.Attempt{ID: "1", Version: o.Version, Result: upgrade.Good}
+	f.state.Version, f.state.Last = o.Version, api.UpgradeAttempt{ID: "1", Version: o.Version, Result: api.UpgradeGood}
 	return nil
 }
 
@@ -216,7 +215,7 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *Site) {
 		site.doc.Site.Members = append(site.doc.Site.Members, api.Member{Name: name(n), ID: metadata.NodeID(n + 1), State: api.MemberAlive, Leads: 1})
 		site.doc.Streams[0].Partitions = append(site.doc.Streams[0].Partitions,
 			api.Partition{Partition: int32(n), Replication: api.Replication{Leader: name(n), Replicas: both, ISR: both}})
-		installed := &fakePackage{state: api.UpdateState{Package: upgrade.Package{Version: "1.0", Architecture: "arm64"}}}
+		installed := &fakePackage{state: api.UpdateState{Package: api.Package{Version: "1.0", Architecture: "arm64"}}}
 		l := porttest.NewPipe()
 		server := &admin.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpdate: installed.Receive}
 		api.Evacuate.Handle(server, fakeGateway{site, name(n)}.Evacuate)

@@ -16,6 +16,8 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/ulikunitz/xz"
+
+	"cistern/agent/api"
 )
 
 // Errors of ReadPackage.
@@ -37,21 +39,21 @@ var validField = regexp.MustCompile(`^[0-9A-Za-z][0-9A-Za-z.+~:-]{0,127}$`)
 
 // ReadPackage reads the control file of a package, and checks that the package is complete. It does not use dpkg, which
 // macOS and Windows lack.
-func ReadPackage(file string) (Package, error) {
+func ReadPackage(file string) (api.Package, error) {
 	f, err := os.Open(file)
 	if err != nil {
-		return Package{}, err
+		return api.Package{}, err
 	}
 	defer f.Close()
 	fields, err := readArchive(f)
-	p := Package{Version: fields.Get("Version"), Architecture: fields.Get("Architecture")}
+	p := api.Package{Version: fields.Get("Version"), Architecture: fields.Get("Architecture")}
 	switch {
 	case err != nil:
-		return Package{}, fmt.Errorf("%s: %w", file, err)
+		return api.Package{}, fmt.Errorf("%s: %w", file, err)
 	case fields.Get("Package") != "cistern":
-		return Package{}, fmt.Errorf("%s: this is the package %.80q, not cistern", file, fields.Get("Package"))
+		return api.Package{}, fmt.Errorf("%s: this is the package %.80q, not cistern", file, fields.Get("Package"))
 	case !validField.MatchString(p.Version) || !validField.MatchString(p.Architecture):
-		return Package{}, fmt.Errorf("%s: %w: invalid version %.80q or architecture %.80q", file, ErrNotPackage, p.Version, p.Architecture)
+		return api.Package{}, fmt.Errorf("%s: %w: invalid version %.80q or architecture %.80q", file, ErrNotPackage, p.Version, p.Architecture)
 	}
 	return p, nil
 }

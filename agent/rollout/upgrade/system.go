@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/retry"
@@ -46,7 +47,7 @@ type System string
 func (s System) path(name string) string { return filepath.Join(string(s), name) }
 
 // Installed returns the package that is installed.
-func (s System) Installed(ctx context.Context) (p Package, err error) {
+func (s System) Installed(ctx context.Context) (p api.Package, err error) {
 	out, err := exec.CommandContext(ctx, "dpkg-query", "--admindir", s.path(dpkgPath), "-W", "-f", "${Version} ${Architecture}", "cistern").Output()
 	if err == nil {
 		_, err = fmt.Sscan(string(out), &p.Version, &p.Architecture)
@@ -70,13 +71,13 @@ func (s System) installation(version string) string {
 }
 
 // Last returns the last attempt. It is the zero value if there was none since the package was installed by hand.
-func (s System) Last() (a Attempt) {
+func (s System) Last() (a api.UpgradeAttempt) {
 	text, err := os.ReadFile(s.path(attemptPath))
 	lines := strings.SplitN(string(text), "\n", 4)
 	if err != nil || len(lines) < 4 {
 		return a
 	}
-	a = Attempt{ID: lines[0], Version: lines[1], Result: lines[2], Why: strings.TrimSpace(lines[3])}
+	a = api.UpgradeAttempt{ID: lines[0], Version: lines[1], Result: lines[2], Why: strings.TrimSpace(lines[3])}
 	if info, err := os.Stat(s.path(attemptPath)); err == nil {
 		a.At = info.ModTime()
 	}
@@ -159,7 +160,7 @@ func (s System) Verify(ctx context.Context, file, signature string) error {
 // begun. Last has the result. If ctx ends before, the order is withdrawn.
 func (s System) Install(ctx context.Context, version string) error {
 	before := s.Last()
-	if before.Result == Trying {
+	if before.Result == api.UpgradeTrying {
 		return fmt.Errorf("version %s is still on trial", before.Version)
 	}
 	if p, err := ReadPackage(s.path(receivedPath)); err != nil || p.Version != version {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"testing/iotest"
 
+	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
 	"cistern/agent/rollout/upgrade"
 	"cistern/agent/rollout/upgrade/upgradetest"
@@ -110,7 +111,7 @@ func TestDowngradeCannotBeReplayed(t *testing.T) {
 		t.Helper()
 		await.NoError(t, s.Receive(t.Context(), bytes.NewReader(content), signature))
 		await.NoError(t, s.Install(t.Context(), version))
-		await.True(t, func() bool { return s.Last().Result == upgrade.Good }, "version %s", version)
+		await.True(t, func() bool { return s.Last().Result == api.UpgradeGood }, "version %s", version)
 	}
 	now, err := s.Installed(t.Context())
 	await.NoError(t, err)
@@ -164,7 +165,7 @@ func TestReadPackage(t *testing.T) {
 	}
 	for _, compression := range []string{"none", "zstd", "xz", "gzip"} {
 		build("cistern", compression)
-		if p, err := upgrade.ReadPackage(path); err != nil || p != (upgrade.Package{Version: "1:1.0~rc1+2", Architecture: "armhf"}) {
+		if p, err := upgrade.ReadPackage(path); err != nil || p != (api.Package{Version: "1:1.0~rc1+2", Architecture: "armhf"}) {
 			t.Errorf("%s: got %+v, %v", compression, p, err)
 		}
 	}
@@ -233,7 +234,7 @@ func TestInstall(t *testing.T) {
 		t.Errorf("during the trial: got %v, want a refusal", err)
 	}
 	verdict <- "no network"
-	await.True(t, func() bool { return s.Last().Result == upgrade.RolledBack }, "the rollback")
+	await.True(t, func() bool { return s.Last().Result == api.UpgradeRolledBack }, "the rollback")
 	if last := s.Last(); last.Version != "1.1" || last.Why != "no network" || last.At.IsZero() {
 		t.Errorf("got %+v, want version, reason and time", last)
 	}

@@ -13,13 +13,13 @@ import (
 	"cistern/agent/admin/useradmin"
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 	"cistern/agent/host/privdrop"
 	"cistern/agent/install/service"
 	"cistern/agent/rollout/configpush"
 	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
-	"cistern/bridge/auth/users"
+	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/transport/sitekey"
 )
@@ -179,11 +179,11 @@ func (g *Gateway) Adopt(ctx context.Context, client *api.Client, loadKey useradm
 	if err != nil {
 		return err
 	}
-	change, err := configpush.Begin(ctx, client, configpush.Options{Timeout: siteconfig.TrialDefault, Force: true}) // no value changes
+	change, err := configpush.Begin(ctx, client, configpush.Options{Timeout: configdata.TrialDefault, Force: true}) // no value changes
 	if err != nil {
 		return err
 	}
-	own := slices.DeleteFunc(slices.Clone(store.Users), func(e users.Entry) bool { return e.FollowsFile || e.IsIgnored })
+	own := slices.DeleteFunc(slices.Clone(store.Users), func(e userlist.Entry) bool { return e.FollowsFile || e.IsIgnored })
 	if len(own) == 0 && change.Site.Inherited == nil {
 		return nil
 	}

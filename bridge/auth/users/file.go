@@ -15,6 +15,7 @@ import (
 
 	"cistern/gossip/base/sys"
 
+	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/textfile"
 )
@@ -134,7 +135,7 @@ func (f *File) Get(name string) (hash string) {
 		return h.text
 	}
 	if f.removed[name] {
-		return Removed
+		return userlist.Removed
 	}
 	return ""
 }
@@ -143,7 +144,7 @@ func (f *File) Get(name string) (hash string) {
 func (f *File) Hashes() map[string]string {
 	all := make(map[string]string, len(f.users))
 	for name := range f.removed {
-		all[name] = Removed
+		all[name] = userlist.Removed
 	}
 	for name, h := range f.users {
 		all[name] = h.text
@@ -165,7 +166,7 @@ func (f *File) SetHash(name, text string) error {
 	if err := ValidateName(name); err != nil {
 		return err
 	}
-	if text == Removed {
+	if text == userlist.Removed {
 		delete(f.users, name)
 		f.removed[name] = true
 		return nil
@@ -190,7 +191,7 @@ func (f *File) forget(name string) (found bool) {
 }
 
 // removedPrefix begins the line of a removed user in a file. Mosquitto takes it for a comment.
-const removedPrefix = "#" + Removed + ":"
+const removedPrefix = "#" + userlist.Removed + ":"
 
 // ErrNoUser is returned by Remove for an unknown user.
 var ErrNoUser = errors.New("no such user")
@@ -200,7 +201,7 @@ func (f *File) Remove(name string) error {
 	if _, known := f.users[name]; !f.forget(name) && !known {
 		return fmt.Errorf("%w: %q in %s", ErrNoUser, name, f.path)
 	}
-	return f.SetHash(name, Removed)
+	return f.SetHash(name, userlist.Removed)
 }
 
 // ValidateName returns an error if name is not allowed in a password file.
@@ -245,7 +246,7 @@ func (f *File) Text() []byte {
 		fmt.Fprintf(&text, "%s:%s\n", name, f.users[name].text)
 	}
 	for _, name := range slices.Sorted(maps.Keys(f.removed)) {
-		if f.Get(name) == Removed {
+		if f.Get(name) == userlist.Removed {
 			fmt.Fprintln(&text, removedPrefix+name)
 		}
 	}

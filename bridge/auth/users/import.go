@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
@@ -68,7 +69,7 @@ type inputs struct {
 func Carry(store *segstore.Store, data string) error {
 	path, rows := filepath.Join(data, carriedFile), map[string]string{}
 	_ = readJSON(path, &rows) // it exists only if an earlier start was interrupted
-	for name, row := range table.New(table.Config{Name: Table, Store: store, BytesMax: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
+	for name, row := range table.New(table.Config{Name: userlist.Table, Store: store, BytesMax: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
 		rows[name] = string(row)
 	}
 	if len(rows) == 0 {
@@ -133,7 +134,7 @@ func (s *Store) refresh() {
 	hashes := f.Hashes()
 	for _, earlier := range []map[string]string{s.lastImport(), s.hashes} {
 		for name := range earlier {
-			hashes[name] = cmp.Or(hashes[name], Removed)
+			hashes[name] = cmp.Or(hashes[name], userlist.Removed)
 		}
 	}
 	s.accepted, s.hashes = f, hashes
@@ -273,7 +274,7 @@ func (s *Store) plan() (rows []table.Change, conflicts []string) {
 func (s *Store) report(rows []table.Change) {
 	var set, removed []string
 	for _, r := range rows {
-		if strings.TrimPrefix(string(r.Value), importedPrefix) == Removed {
+		if strings.TrimPrefix(string(r.Value), importedPrefix) == userlist.Removed {
 			removed = append(removed, r.Key)
 		} else {
 			set = append(set, r.Key)

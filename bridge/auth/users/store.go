@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 
 	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/userlist"
 	"cistern/segstore/table"
 )
 
@@ -68,7 +69,7 @@ type checkedRow struct {
 // The error is fs.ErrNotExist if the password file is missing.
 func OpenStore(c Config, open func(table.Config) *table.Table) (*Store, error) {
 	s := &Store{config: c, checked: map[string]checkedRow{}}
-	s.table = open(table.Config{Name: Table, BytesMax: tableBytes, Choose: chooseRow(c.Operators, c.Site)})
+	s.table = open(table.Config{Name: userlist.Table, BytesMax: tableBytes, Choose: chooseRow(c.Operators, c.Site)})
 	_ = os.Remove(s.path("passwords")) // earlier versions have cached proofs of passwords there
 	if err := s.openInputs(); err != nil {
 		return nil, err
@@ -84,7 +85,7 @@ func chooseRow(operators operator.PublicKeys, site string) func(name string, old
 		if len(old) > 0 && !isImported(old) && isImported(new) {
 			return table.Keep
 		}
-		if !operators.MayReplace(operator.Row{Table: Table, Site: site, Key: name}, old, new) {
+		if !operators.MayReplace(operator.Row{Table: userlist.Table, Site: site, Key: name}, old, new) {
 			return table.Keep
 		}
 		return table.Replace
@@ -151,7 +152,7 @@ func (s *Store) resolve(name string, row []byte) (hash string) {
 }
 
 // hashOf returns the hash in a row that is not imported, or Removed.
-func hashOf(row []byte) string { return cmp.Or(string(operator.Value(row)), Removed) }
+func hashOf(row []byte) string { return cmp.Or(string(operator.Value(row)), userlist.Removed) }
 
 // isValid reports whether a row that is not imported has an operator's signature, or needs none. mu is held.
 func (s *Store) isValid(name string, row []byte) bool {
@@ -168,7 +169,7 @@ func (s *Store) isValid(name string, row []byte) bool {
 }
 
 func (s *Store) place(name string) operator.Row {
-	return operator.Row{Table: Table, Site: s.config.Site, Key: name}
+	return operator.Row{Table: userlist.Table, Site: s.config.Site, Key: name}
 }
 
 // IsEmpty reports whether the store has never had a user.
@@ -187,7 +188,7 @@ func (s *Store) Revision() uint64 { return s.revision.Load() }
 // Put makes changes, and returns when they are durable. If one of them is invalid, it makes none. It returns
 // operator.ErrSignature if a signature is missing, table.ErrFull, or the error of Config.CheckMajority. After an error of ctx, some
 // of the changes may still be made.
-func (s *Store) Put(ctx context.Context, changes ...Change) error {
+func (s *Store) Put(ctx context.Context, changes ...userlist.Change) error {
 	rows := make([]table.Change, len(changes))
 	for i, c := range changes {
 		if err := s.validate(c); err != nil {
@@ -211,7 +212,7 @@ func (s *Store) putRows(ctx context.Context, rows []table.Change) error {
 	return nil
 }
 
-func (s *Store) validate(c Change) error {
+func (s *Store) validate(c userlist.Change) error {
 	value := []byte(c.Value)
 	if err := ValidateName(c.Name); err != nil {
 		return err
@@ -236,14 +237,14 @@ func (s *Store) validate(c Change) error {
 }
 
 // List returns all users, including removed ones. Without withHashes, Entry.Hash and Entry.Row are empty.
-func (s *Store) List(withHashes bool) *List {
+func (s *Store) List(withHashes bool) *userlist.List {
 	rows := maps.Collect(s.table.Range(""))
 	s.mu.Lock()
 	s.refresh()
 	names := slices.Concat(slices.Collect(maps.Keys(rows)), slices.Collect(maps.Keys(s.lines())), slices.Collect(maps.Keys(s.carried)))
 	s.mu.Unlock()
 	slices.Sort(names)
-	l := &List{Site: s.config.Site, NeedsSignature: len(s.config.Operators) > 0, Users: []Entry{}}
+	l := &userlist.List{Site: s.config.Site, NeedsSignature: len(s.config.Operators) > 0, Users: []userlist.Entry{}}
 	for _, name := range slices.Compact(names) {
 		e := s.entry(name, rows[name])
 		if !withHashes {
@@ -255,19 +256,19 @@ func (s *Store) List(withHashes bool) *List {
 }
 
 // entry holds mu for one user only: checking all signatures takes seconds on a small board, and logins would wait.
-func (s *Store) entry(name string, row []byte) Entry {
+func (s *Store) entry(name string, row []byte) userlist.Entry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := Entry{Name: name, Hash: s.resolve(name, row), Row: string(row)}
+	e := userlist.Entry{Name: name, Hash: s.resolve(name, row), Row: string(row)}
 	if e.IsIgnored = e.Hash == ""; e.IsIgnored {
 		e.Hash = hashOf(bytes.TrimPrefix(row, []byte(importedPrefix)))
 	} else {
 		e.Revision = operator.Revision(row)
 	}
-	e.IsRemoved = e.Hash == Removed
+	e.IsRemoved = e.Hash == userlist.Removed
 	if line := s.lines()[name]; s.file != nil && line != "" {
 		e.FollowsFile = isImported(row) || len(row) == 0 && s.carried[name] == ""
-		e.IsInFile = line != Removed
+		e.IsInFile = line != userlist.Removed
 	}
 	return e
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"cistern/bridge/auth"
+	"cistern/bridge/auth/userlist"
 )
 
 // proofsMax is the number of passwords that are remembered.
@@ -65,8 +66,8 @@ func (v *Verifier) Has(user string) bool {
 func (v *Verifier) Account(user string) auth.Account {
 	v.awaitCaughtUp()
 	text := v.Get(user)
-	if text == "" || text == Removed {
-		return auth.Account{IsRemoved: text == Removed}
+	if text == "" || text == userlist.Removed {
+		return auth.Account{IsRemoved: text == userlist.Removed}
 	}
 	return auth.Account{Password: maphash.String(passwordSeed, text) | 1}
 }

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 
 	"cistern/bridge/auth"
+	"cistern/bridge/auth/userlist"
 )
 
 // oneUser is a Directory in which every name has this hash.
@@ -24,7 +25,7 @@ func TestLoginWaitsForMissedChanges(t *testing.T) {
 		v.CaughtUp = caughtUp
 		go func() { result <- v.Authenticate(t.Context(), netip.IPv6Loopback(), "bob", []byte("secret")) }()
 		synctest.Wait()
-		d.hash = Removed
+		d.hash = userlist.Removed
 		close(caughtUp)
 		if err := <-result; !errors.Is(err, auth.ErrBadCredentials) {
 			t.Errorf("got %v, want ErrBadCredentials", err)

@@ -23,6 +23,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -258,14 +259,14 @@ func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Lo
 func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake.FaultHandle) {
 	t.Helper()
 	atOnce, later := strings.Contains(r.status, "at once"), strings.Contains(r.status, "after 30 s")
-	var last drain.PartitionStatus
+	var last status.PartitionStatus
 	want := slices.Clone(r.quotes)
 	if strings.Contains(r.status, "the code") {
 		want = append(want, e.Message)
 	}
 	if !await.Until(func() bool {
 		last = g.Drainer.Status().Partitions[0]
-		return fault.Hits() > 0 && (atOnce && last.State == drain.StateStopped || later && last.State == drain.StateRetrying) &&
+		return fault.Hits() > 0 && (atOnce && last.State == status.StateStopped || later && last.State == status.StateRetrying) &&
 			!slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(last.Reason, text) })
 	}) {
 		t.Errorf("status: got %s: %s\nwant: %s", last.State, last.Reason, r.status)

@@ -24,6 +24,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/segstore/batch"
 )
@@ -448,14 +449,14 @@ func (g *gateway) finish(logs ...*sinktest.Log) *gateway {
 }
 
 // partition returns the status of the first partition.
-func (g *gateway) partition() drain.PartitionStatus { return g.Drainer.Status().Partitions[0] }
+func (g *gateway) partition() status.PartitionStatus { return g.Drainer.Status().Partitions[0] }
 
-func (g *gateway) awaitState(state string) drain.PartitionStatus {
+func (g *gateway) awaitState(state string) status.PartitionStatus {
 	g.t.Helper()
 	return g.Until("the partition is "+state, func(s drain.Status) bool { return s.Partitions[0].State == state }).Partitions[0]
 }
 
-func (g *gateway) awaitUplink(state string) drain.Uplink {
+func (g *gateway) awaitUplink(state string) status.Uplink {
 	g.t.Helper()
 	return g.Until("the uplink is "+state, func(s drain.Status) bool { return s.Uplink.State == state }).Uplink
 }

@@ -13,6 +13,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
@@ -51,7 +52,7 @@ func TestIdleConnectionClosed(t *testing.T) {
 			(<-conns).Close()
 			synctest.Wait()
 		}
-		if u := g.awaitUplink(drain.UplinkUp); u.LastError != "" {
+		if u := g.awaitUplink(status.UplinkUp); u.LastError != "" {
 			t.Errorf("last error of the uplink: got %s, want none", u.LastError)
 		}
 		g.finish(log.Fill(t, 1, 5))
@@ -170,7 +171,7 @@ func TestManyPartitionsShareBuffer(t *testing.T) {
 			if s.BufferBytes > s.BufferBytesMax {
 				t.Fatalf("%d bytes in buffers, limit %d", s.BufferBytes, s.BufferBytesMax)
 			}
-			return !slices.ContainsFunc(s.Partitions, func(p drain.PartitionStatus) bool { return p.Lag > 0 })
+			return !slices.ContainsFunc(s.Partitions, func(p status.PartitionStatus) bool { return p.Lag > 0 })
 		})
 		if s := g.Drainer.Status(); s.BufferBytes != 0 {
 			t.Errorf("buffers after the drain: got %d bytes, want 0", s.BufferBytes)

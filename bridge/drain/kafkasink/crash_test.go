@@ -20,6 +20,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -255,11 +256,11 @@ func TestBrokerRestart(t *testing.T) {
 			log.Fill(t, 20, 10)
 			c.fake.Close()
 			log.Fill(t, 20, 10)
-			g.awaitUplink(drain.UplinkDown)
+			g.awaitUplink(status.UplinkDown)
 			c.start()
 			g.AwaitDrained(nil, log)
 		}
-		g.awaitUplink(drain.UplinkUp)
+		g.awaitUplink(status.UplinkUp)
 		g.Stop()
 		c.expectAll(log)
 	})

@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
+	"cistern/bridge/status"
 )
 
 // Fallbacks returns the set of fallbacks that Uplink reports, so that other users of Client can add their
@@ -38,14 +39,14 @@ func (s *Sink) noteFeatures(ctx context.Context, cluster *kafka.Cluster) {
 }
 
 // uncompressed returns a fallback for each topic whose records are currently sent without compression.
-func (t *topics) uncompressed() (all []drain.Fallback) {
+func (t *topics) uncompressed() (all []status.Fallback) {
 	for _, name := range t.names() {
 		state := t.state(name)
 		t.mu.Lock()
 		until := state.limits.plainUntil
 		t.mu.Unlock()
 		if time.Now().Before(until) {
-			all = append(all, drain.Fallback{Name: drain.NoCompression,
+			all = append(all, status.Fallback{Name: drain.NoCompression,
 				Detail: fmt.Sprintf("topic %q rejects compressed batches, so records take several times the bytes on the uplink", name)})
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -30,7 +31,7 @@ func offering(highest map[kmsg.Key]int16) kfake.Opt {
 func expectFallback(t *testing.T, s *Sink, name, text string) {
 	t.Helper()
 	got := s.Uplink().Fallbacks
-	if !slices.ContainsFunc(got, func(f drain.Fallback) bool { return f.Name == name && strings.Contains(f.Detail, text) }) {
+	if !slices.ContainsFunc(got, func(f status.Fallback) bool { return f.Name == name && strings.Contains(f.Detail, text) }) {
 		t.Errorf("got the fallbacks %q, want %s with %q", got, name, text)
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/segstore/batch"
 )
@@ -100,7 +101,7 @@ func TestMissingTopic(t *testing.T) {
 		c, log := newCentre(t), sinktest.NewLog(uniqueName(), 0).Fill(t, 3, 10)
 		g := c.gateway(setup{}, log)
 		g.Until("the status shows the missing topic, and the uplink is up", func(s drain.Status) bool {
-			return strings.Contains(s.Partitions[0].Reason, "does not exist upstream") && s.Uplink.State == drain.UplinkUp
+			return strings.Contains(s.Partitions[0].Reason, "does not exist upstream") && s.Uplink.State == status.UplinkUp
 		})
 		c.create(log.ID.Stream, 1)
 		g.Drainer.RetryNow()
@@ -134,7 +135,7 @@ func TestRefusedSequenceNumberStopsPartition(t *testing.T) {
 		c, log := fakeTopic(t, 10)
 		c.failProduce(kerr.OutOfOrderSequenceNumber, -1, hasRecord(t, log, 30))
 		g := c.gateway(unmerged, log)
-		if p := g.awaitState(drain.StateStopped); p.Cursor != 30 || !strings.Contains(p.Reason, "OUT_OF_ORDER_SEQUENCE_NUMBER") {
+		if p := g.awaitState(status.StateStopped); p.Cursor != 30 || !strings.Contains(p.Reason, "OUT_OF_ORDER_SEQUENCE_NUMBER") {
 			t.Errorf("status: got %+v, want cursor 30 and the error code", p)
 		}
 		g.Stop()

@@ -9,6 +9,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/status"
 )
 
 // oldAge is the age of the records in these tests. The topic still retains them, but the upstream has
@@ -41,7 +42,7 @@ func TestOldRecordsAreSentOnce(t *testing.T) {
 		bySender := produced.Hits()
 		waiting := c.gateway(setup{state: first.State.Survive(true)}, log)
 		waiting.Until("the gateway waits, or all records are drained", func(s drain.Status) bool {
-			return s.Partitions[0].State == drain.StateWaiting || s.Partitions[0].Lag == 0
+			return s.Partitions[0].State == status.StateWaiting || s.Partitions[0].Lag == 0
 		})
 		waiting.AwaitDrained(nil, log)
 		if n := produced.Hits(); n != bySender {

@@ -13,6 +13,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/status"
 	"cistern/segstore/batch"
 )
 
@@ -55,7 +56,7 @@ func TestTopicRefusesAllRecords(t *testing.T) {
 		c, log := fakeTopic(t, 40)
 		fault := c.fail(kerr.InvalidRecord, kmsg.Produce)
 		g := c.gateway(setup{}, log)
-		g.awaitState(drain.StateStopped)
+		g.awaitState(status.StateStopped)
 		if n := len(g.Quarantine.Names()); n != drain.RefusedRunMax {
 			t.Errorf("got %d dead-lettered batches, want %d", n, drain.RefusedRunMax)
 		}

@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 )
 
@@ -91,7 +92,7 @@ func TestPostRefused(t *testing.T) {
 			}
 			log.Fill(t, 1, 10)
 			g.AwaitDrained(nil, log)
-			if u := g.sink.Uplink(); u.State != drain.UplinkUp || u.Ups != 1 {
+			if u := g.sink.Uplink(); u.State != status.UplinkUp || u.Ups != 1 {
 				t.Errorf("the uplink is %s, and has come up %d times", u.State, u.Ups)
 			}
 		})

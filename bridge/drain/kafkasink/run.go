@@ -6,6 +6,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 )
 
@@ -17,7 +18,7 @@ func (s *Sink) Run(ctx context.Context) error {
 	s.mu.Unlock()
 	defer s.stop()
 	backoff := retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}
-	s.uplink.Become(drain.UplinkConnecting, nil)
+	s.uplink.Become(status.UplinkConnecting, nil)
 	ids := map[string][16]byte{}
 	for {
 		cluster, err := s.client.Metadata(ctx, s.topics.names()...)
@@ -33,12 +34,12 @@ func (s *Sink) Run(ctx context.Context) error {
 		}
 		wait := RefreshIntervalMin
 		if err != nil {
-			s.uplink.Become(drain.UplinkDown, s.connectError(err))
+			s.uplink.Become(status.UplinkDown, s.connectError(err))
 			wait = backoff.Next()
 		} else {
 			isNew := s.hasNewTopic(cluster, ids)
 			if isNew {
-				s.uplink.Become(drain.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
+				s.uplink.Become(status.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
 			}
 			s.uplink.setUp(cluster)
 			if isNew {
@@ -137,5 +138,5 @@ func (s *Sink) stop() {
 	s.closeConns()
 	s.group.Wait()
 	s.client.Close()
-	s.uplink.Become(drain.UplinkOff, nil)
+	s.uplink.Become(status.UplinkOff, nil)
 }

@@ -13,9 +13,9 @@ import (
 
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/certs/certstest"
-	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 )
 
@@ -75,7 +75,7 @@ func TestTLSAndSASL(t *testing.T) {
 				g.AwaitDrained(nil, log)
 				return
 			}
-			u := g.awaitUplink(drain.UplinkDown)
+			u := g.awaitUplink(status.UplinkDown)
 			if !strings.Contains(u.LastError, tt.fail) || strings.Contains(u.LastError, "guess") {
 				t.Errorf("last error: got %q, want %q in it, and no password", u.LastError, tt.fail)
 			}

@@ -12,6 +12,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
@@ -96,7 +97,7 @@ func New(cfg Config) (*Sink, error) {
 		cfg.Now = time.Now
 	}
 	s := &Sink{cfg: cfg, client: kafka.New(cfg.Client), dials: map[connKey]*dial{}, windows: map[connKey]*window{}}
-	s.uplink.Init(cfg.Now, cfg.Logger, drain.Uplink{Brokers: cfg.Client.Brokers})
+	s.uplink.Init(cfg.Now, cfg.Logger, status.Uplink{Brokers: cfg.Client.Brokers})
 	s.topics.init()
 	s.clock.own = cfg.Now
 	return s, nil
@@ -155,7 +156,7 @@ func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) (string, error) 
 }
 
 // Uplink returns the state of the uplink.
-func (s *Sink) Uplink() drain.Uplink {
+func (s *Sink) Uplink() status.Uplink {
 	u := s.uplink.Status()
 	u.Created = s.topics.created()
 	s.describeWaiting(&u)

@@ -9,8 +9,8 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 )
 
@@ -61,7 +61,7 @@ const longOutage = 90 * 24 * time.Hour
 
 // EndangersTimestamps reports whether records lose their timestamps in a topic with these limits, either
 // always or after an outage of less than 90 days.
-func EndangersTimestamps(t drain.Times) bool {
+func EndangersTimestamps(t status.Times) bool {
 	isShort := t.AgeMax > 0 && t.AgeMax < longOutage
 	return isShort || t.Replaced && t.Setting != ""
 }
@@ -69,7 +69,7 @@ func EndangersTimestamps(t drain.Times) bool {
 // ExplainTimes describes how a topic treats old records and how to make it preserve their timestamps. t must
 // contain a limit. server is the bootstrap address to use in Kafka's scripts. fix is empty if no fix is
 // known.
-func ExplainTimes(topic string, t drain.Times, server string) (fault, fix string) {
+func ExplainTimes(topic string, t status.Times, server string) (fault, fix string) {
 	switch {
 	case t.Setting == "":
 		return fmt.Sprintf("the config of topic %q can't be read, so it is assumed to delete records that are older than %s", topic, human.Age(t.AgeMax)),
@@ -88,11 +88,11 @@ func ExplainTimes(topic string, t drain.Times, server string) (fault, fix string
 }
 
 // timesOf returns how a topic with the given config treats timestamps.
-func timesOf(c kafka.TopicConfig) drain.Times {
+func timesOf(c kafka.TopicConfig) status.Times {
 	if c.LogAppendTime {
-		return drain.Times{Replaced: true, Setting: timestampType}
+		return status.Times{Replaced: true, Setting: timestampType}
 	}
-	return drain.Times{AgeMax: c.AgeMax, AheadMax: c.AheadMax, Setting: c.AgeSetting}
+	return status.Times{AgeMax: c.AgeMax, AheadMax: c.AheadMax, Setting: c.AgeSetting}
 }
 
 // topicIdentity distinguishes a topic from an earlier one with the same name, provided that the cluster

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
@@ -23,12 +24,12 @@ func TestTraitsFromTopicSettings(t *testing.T) {
 		want     drain.Traits
 	}{
 		{"Kafka's defaults", nil, false, zstd,
-			drain.Traits{BytesMax: 1048588, Times: drain.Times{AgeMax: 7 * 24 * time.Hour, Setting: "retention.ms"}}},
+			drain.Traits{BytesMax: 1048588, Times: status.Times{AgeMax: 7 * 24 * time.Hour, Setting: "retention.ms"}}},
 		{"other limits", map[string]string{"max.message.bytes": "20000", "cleanup.policy": "compact"}, false, zstd,
 			drain.Traits{BytesMax: 20000}},
 		{"LogAppendTime", map[string]string{"message.timestamp.type": "LogAppendTime"}, false, zstd,
-			drain.Traits{BytesMax: 1048588, Times: drain.Times{Replaced: true, Setting: "message.timestamp.type"}}},
-		{"unreadable", nil, true, zstd, drain.Traits{Times: drain.Times{AgeMax: retentionAssumed}}},
+			drain.Traits{BytesMax: 1048588, Times: status.Times{Replaced: true, Setting: "message.timestamp.type"}}},
+		{"unreadable", nil, true, zstd, drain.Traits{Times: status.Times{AgeMax: retentionAssumed}}},
 		{"no zstd", map[string]string{"cleanup.policy": "compact"}, false, zstd - 1,
 			drain.Traits{BytesMax: 1048588, Codecs: []metadata.Codec{metadata.CodecGzip, metadata.CodecLZ4, metadata.CodecSnappy, metadata.CodecNone}}},
 	} {

@@ -5,6 +5,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
+	"cistern/bridge/status"
 )
 
 // uplink holds the state of the uplink, the latest metadata while it is up, and the selected mode.
@@ -17,7 +18,7 @@ type uplink struct {
 // setUp stores new metadata and marks the uplink as up.
 func (u *uplink) setUp(c *kafka.Cluster) {
 	chosen := u.chosen.Load()
-	u.Up(c, func(status *drain.Uplink) {
+	u.Up(c, func(status *status.Uplink) {
 		status.ClusterID = c.ID
 		status.Mode, status.ModeWhy, status.TooOld = chosen.mode.String(), chosen.reason, chosen.tooOld
 		status.Brokers = nil
@@ -37,7 +38,7 @@ func (u *uplink) choose(c *choice) {
 // until the response arrives.
 func (u *uplink) probe(err error) {
 	if err != nil {
-		u.Become(drain.UplinkConnecting, err)
+		u.Become(status.UplinkConnecting, err)
 	}
 	u.RetryNow()
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 )
 
@@ -14,7 +15,7 @@ const throttleShownFor = 10 * time.Second
 const quotaBottleneck = "Kafka throttles this gateway: raise its quota, producer_byte_rate or request_percentage, with kafka-configs.sh"
 
 // describeWaiting fills in u.Awaited and u.Bottleneck from the state of the Produce connections.
-func (s *Sink) describeWaiting(u *drain.Uplink) {
+func (s *Sink) describeWaiting(u *status.Uplink) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, d := range s.dials {

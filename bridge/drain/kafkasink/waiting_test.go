@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 )
 
 func TestQuotaIsTheBottleneck(t *testing.T) {
@@ -42,7 +43,7 @@ func TestAwaited(t *testing.T) {
 		}
 		close(respond)
 		g.AwaitDrained(nil, log)
-		if got := g.sink.Uplink().Awaited; got != (drain.Awaited{}) {
+		if got := g.sink.Uplink().Awaited; got != (status.Awaited{}) {
 			t.Errorf("after the response: got %+v, want zero", got)
 		}
 	})

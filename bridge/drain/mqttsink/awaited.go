@@ -1,10 +1,13 @@
 package mqttsink
 
-import "cistern/bridge/drain"
+import (
+	"cistern/bridge/drain"
+	"cistern/bridge/status"
+)
 
 // awaited returns the value for drain.Uplink.Awaited. The broker acknowledges messages one by one, so the
 // next response waits for at most one message to be transferred.
-func (s *Sink) awaited() (a drain.Awaited) {
+func (s *Sink) awaited() (a status.Awaited) {
 	c, isUp := s.uplink.Current()
 	if !isUp {
 		return a

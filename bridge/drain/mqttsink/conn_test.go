@@ -13,6 +13,7 @@ import (
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
@@ -106,7 +107,7 @@ func TestUplinkState(t *testing.T) {
 	s.timing.connect = 50 * time.Millisecond
 	l := sinktest.NewLog("s", 0).Fill(t, 1, 1)
 	g := sinktest.Start(t, s, sinktest.Setup{}, l)
-	g.Until("the uplink is down", func(s drain.Status) bool { return s.Uplink.State == drain.UplinkDown })
+	g.Until("the uplink is down", func(s drain.Status) bool { return s.Uplink.State == status.UplinkDown })
 	if up := g.Drainer.Status().Uplink; !up.LastAnswer.IsZero() || up.Mode != "at_least_once" {
 		t.Errorf("uplink %+v, want no response yet, and mode at_least_once", up)
 	}

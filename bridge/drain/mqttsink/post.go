@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 )
 
@@ -188,6 +189,6 @@ func (p *posts) connect(ctx context.Context) (*conn, error) {
 func (s *Sink) withClientID(id string) *Sink {
 	own := &Sink{cfg: s.cfg, broker: s.broker, timing: s.timing}
 	own.cfg.ClientID, own.cfg.StateTopic = id, ""
-	own.uplink.Init(time.Now, s.cfg.Logger, drain.Uplink{})
+	own.uplink.Init(time.Now, s.cfg.Logger, status.Uplink{})
 	return own
 }

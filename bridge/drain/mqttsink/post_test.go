@@ -11,6 +11,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
@@ -45,7 +46,7 @@ func TestPost(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
-	await.True(t, func() bool { return s.Uplink().State == drain.UplinkUp }, "the uplink")
+	await.True(t, func() bool { return s.Uplink().State == status.UplinkUp }, "the uplink")
 	post := func(key, value string) error { return s.Post(await.Context(t), "cistern.status", key, []byte(value)) }
 	for _, p := range [][2]string{{"plant/a", "1"}, {"plant/a", ""}} {
 		if err := post(p[0], p[1]); err != nil {
@@ -61,7 +62,7 @@ func TestPost(t *testing.T) {
 	if err := post("plant/b", "2"); err != nil {
 		t.Error(err)
 	}
-	if u := s.Uplink(); u.Ups != 1 || u.State != drain.UplinkUp {
+	if u := s.Uplink(); u.Ups != 1 || u.State != status.UplinkUp {
 		t.Errorf("the connection for records was closed: %+v", u)
 	}
 	cancel()
@@ -82,7 +83,7 @@ func runSink(t *testing.T, s *Sink) {
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	running.Go(func() { s.Run(t.Context()) })
-	await.True(t, func() bool { return s.Uplink().State == drain.UplinkUp }, "the uplink")
+	await.True(t, func() bool { return s.Uplink().State == status.UplinkUp }, "the uplink")
 }
 
 // If the broker's quota allows one session, posts use the connection for records. Other rejections need an operator.

@@ -11,6 +11,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -31,7 +32,7 @@ func (c *fakeCentre) Run(ctx context.Context) error {
 	return nil
 }
 
-func (c *fakeCentre) Uplink() drain.Uplink { return drain.Uplink{State: drain.UplinkUp} }
+func (c *fakeCentre) Uplink() status.Uplink { return status.Uplink{State: status.UplinkUp} }
 
 func (c *fakeCentre) Open(_ context.Context, p metadata.PartitionID, cursor *drain.Cursor, _ drain.Opening) (drain.Sender, error) {
 	if cursor.Producer < 0 {

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/status"
 )
 
 // defaultWindow is the default value of window in [uplink.mqtt].
@@ -170,7 +170,7 @@ func (s *simulation) start() {
 	})
 }
 
-func (s *simulation) uplink() drain.Uplink { return s.Drainer.Status().Uplink }
+func (s *simulation) uplink() status.Uplink { return s.Drainer.Status().Uplink }
 
 // rateOver waits for d and returns the rate, in messages per second, at which the broker accepted messages
 // meanwhile.

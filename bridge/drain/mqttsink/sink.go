@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -125,7 +126,7 @@ func New(cfg Config) (*Sink, error) {
 	if s.broker, err = s.settings(); err != nil {
 		return nil, err
 	}
-	s.uplink.Init(time.Now, cfg.Logger, drain.Uplink{Brokers: []string{cfg.URL}, Mode: "at_least_once"})
+	s.uplink.Init(time.Now, cfg.Logger, status.Uplink{Brokers: []string{cfg.URL}, Mode: "at_least_once"})
 	s.posts = newPosts(s)
 	return s, nil
 }
@@ -159,7 +160,7 @@ func (s *Sink) Run(ctx context.Context) error {
 		role := s.role()
 		inRole, end := s.whileRole(ctx, role)
 		if role.Standby {
-			s.uplink.Become(drain.UplinkStandby, nil)
+			s.uplink.Become(status.UplinkStandby, nil)
 			<-inRole.Done()
 		} else {
 			s.stayConnected(inRole, role)
@@ -167,13 +168,13 @@ func (s *Sink) Run(ctx context.Context) error {
 		end(nil)
 	}
 	s.queues.Wait()
-	s.uplink.Become(drain.UplinkOff, nil)
+	s.uplink.Become(status.UplinkOff, nil)
 	return nil
 }
 
 // stayConnected connects in the given role and reconnects after each failure, until ctx is canceled.
 func (s *Sink) stayConnected(ctx context.Context, role Role) {
-	s.uplink.Become(drain.UplinkConnecting, nil)
+	s.uplink.Become(status.UplinkConnecting, nil)
 	s.Backoff.Reset()
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -181,7 +182,7 @@ func (s *Sink) stayConnected(ctx context.Context, role Role) {
 		if ctx.Err() != nil {
 			break
 		}
-		s.uplink.Become(drain.UplinkDown, err)
+		s.uplink.Become(status.UplinkDown, err)
 		if exceedsSessions(err) {
 			s.posts.yield()
 		}
@@ -236,7 +237,7 @@ func (s *Sink) connect(ctx context.Context, role Role) error {
 
 // setUp makes a connection available to the flows.
 func (s *Sink) setUp(c *conn) {
-	s.uplink.Up(c, func(u *drain.Uplink) {
+	s.uplink.Up(c, func(u *status.Uplink) {
 		u.ClusterID, u.ModeWhy = s.broker.Address, whyV5
 		if c.version == packet.V311 {
 			u.ModeWhy = whyV311
@@ -272,7 +273,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 func (s *Sink) IsV311() bool { return s.uplink.Status().ModeWhy == whyV311 }
 
 // Uplink returns the state of the connection. Drops is set if the broker may drop records.
-func (s *Sink) Uplink() drain.Uplink {
+func (s *Sink) Uplink() status.Uplink {
 	u := s.uplink.Status()
 	u.Awaited, u.Fallbacks = s.awaited(), s.fallbacks.List()
 	if u.ModeWhy == whyV311 {

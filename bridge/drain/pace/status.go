@@ -14,16 +14,16 @@ const (
 )
 
 // Status returns the state of the limiter. A nil Limiter is open.
-func (l *Limiter) Status() Status {
+func (l *Limiter) Status() status.Pacing {
 	if l == nil {
-		return Status{Open: true}
+		return status.Pacing{Open: true}
 	}
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.poll(now, true)
 	l.serve(now)
-	s := Status{
+	s := status.Pacing{
 		Open: l.isOpen(now), ClockUnset: !l.hours.clockSet,
 		BytesToday: l.hours.memory.Used, DailyBytes: l.cfg.DailyBytes,
 		BytesPerSecond: l.rate(), Ramping: l.ramp.rate > 0,
@@ -39,7 +39,7 @@ func (l *Limiter) Status() Status {
 		s.BackfillMax = l.inflight.limit()
 	}
 	for _, c := range l.order {
-		s.Classes = append(s.Classes, ClassStatus{
+		s.Classes = append(s.Classes, status.PacingClass{
 			Lane: c.Lane, Backfill: c.Backfill, Weight: c.weight, Waiting: c.waiting, Unanswered: c.unanswered, Sent: c.sent,
 		})
 	}
@@ -58,9 +58,3 @@ func (l *Limiter) why(now time.Time) (string, time.Time) {
 	}
 	return "", time.Time{} // after Close
 }
-
-// The state of a Limiter is declared in package status, which clients of the admin API import.
-type (
-	Status      = status.Pacing
-	ClassStatus = status.PacingClass
-)

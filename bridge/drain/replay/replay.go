@@ -76,12 +76,12 @@ type Replay struct {
 	unproven   atomic.Bool
 
 	mu       sync.Mutex
-	searched Progress // the results of the search
+	searched status.Progress // the results of the search
 }
 
 // New returns a replay. Call Run to start it.
 func New(c Config) *Replay {
-	r := &Replay{cfg: c, sink: &sharedSink{Sink: c.Sink}, moved: make(chan struct{}, 1), searched: Progress{Searching: true}}
+	r := &Replay{cfg: c, sink: &sharedSink{Sink: c.Sink}, moved: make(chan struct{}, 1), searched: status.Progress{Searching: true}}
 	codecs := map[string]metadata.Codec{}
 	for _, s := range c.Sources {
 		codecs[s.Log.Partition().Stream] = s.Codec
@@ -92,7 +92,7 @@ func New(c Config) *Replay {
 		LaneOf:     func(string) string { return pace.ReplayLane },
 		CodecOf:    func(stream string) metadata.Codec { return codecs[stream] },
 		OnCursor:   func(metadata.PartitionID, int64) { retry.Wake(r.moved) },
-		OnUnproven: func(drain.Unproven) { r.unproven.Store(true) },
+		OnUnproven: func(status.Unproven) { r.unproven.Store(true) },
 		// The drainer's log messages would read like data loss in the live drain, at offsets that no log has.
 		// Progress reports the same information.
 		Logger: slog.New(slog.DiscardHandler),
@@ -166,11 +166,11 @@ func (r *Replay) followPauses(ctx context.Context, views []*view, paused map[met
 // search returns a view of each source that has records to replay.
 func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 	shared := r.newReader(ctx)
-	var done Progress
-	show := func(current Progress) {
+	var done status.Progress
+	show := func(current status.Progress) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.searched = Progress{}
+		r.searched = status.Progress{}
 		r.searched.Add(done)
 		r.searched.Add(current)
 	}
@@ -194,12 +194,12 @@ func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 			views = append(views, s.view)
 		}
 	}
-	show(Progress{})
+	show(status.Progress{})
 	return views, nil
 }
 
-func (s *search) progress() Progress {
-	p := Progress{Records: s.total, Backlog: s.backlog, Undated: s.undated, Unreadable: s.unreadable}
+func (s *search) progress() status.Progress {
+	p := status.Progress{Records: s.total, Backlog: s.backlog, Undated: s.undated, Unreadable: s.unreadable}
 	if metadata.IsForeign(s.Partition().Stream) {
 		p.Orphaned = s.total
 	}
@@ -237,7 +237,7 @@ func (r *Replay) newReader(ctx context.Context) *reader {
 }
 
 // Progress returns the state of the replay. It may be called at any time, from any goroutine.
-func (r *Replay) Progress() (p Progress) {
+func (r *Replay) Progress() (p status.Progress) {
 	r.mu.Lock()
 	p.Add(r.searched)
 	r.mu.Unlock()
@@ -248,8 +248,8 @@ func (r *Replay) Progress() (p Progress) {
 	return p
 }
 
-func (r *Replay) progressOf(s *drain.PartitionStatus, uplink *drain.Uplink) Progress {
-	p := Progress{
+func (r *Replay) progressOf(s *status.PartitionStatus, uplink *status.Uplink) status.Progress {
+	p := status.Progress{
 		Sent: max(0, s.Cursor-s.Quarantined-s.Missed), Rejected: s.Quarantined, Missing: s.Missed, Retimed: s.Retimed,
 		PossibleDuplicates: r.unproven.Load() || s.Resent > 0 && r.sink.atLeastOnce.Load(),
 	}
@@ -267,11 +267,11 @@ func (r *Replay) progressOf(s *drain.PartitionStatus, uplink *drain.Uplink) Prog
 }
 
 // waitReason returns why a partition is not making progress, or "".
-func waitReason(s *drain.PartitionStatus, uplink *drain.Uplink) string {
+func waitReason(s *status.PartitionStatus, uplink *status.Uplink) string {
 	switch {
 	case s.Paused:
 		return fmt.Sprintf("%s is paused; `cistern drain resume` resumes it", s.Partition)
-	case uplink.State == drain.UplinkDown:
+	case uplink.State == status.UplinkDown:
 		return "the uplink is down: " + uplink.LastError
 	case uplink.Pacing != nil && !uplink.Pacing.Open:
 		return uplink.Pacing.Why
@@ -329,9 +329,3 @@ func (r *rejections) Add(p drain.Poison) error {
 	r.first.LoadOrStore(p.Partition, p.Detail)
 	return nil
 }
-
-// These types are declared in package status, which clients of the admin API import.
-type (
-	Progress = status.Progress
-	Stored   = status.Stored
-)

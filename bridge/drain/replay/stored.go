@@ -4,11 +4,12 @@ import (
 	"time"
 
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/status"
 	"cistern/segstore/batch"
 )
 
 // Describe returns the time range that a log holds. It reads two batches. bootAt is as in rebatch.Config.
-func Describe(log Log, bootAt func(boot string) (int64, bool)) (s Stored) {
+func Describe(log Log, bootAt func(boot string) (int64, bool)) (s status.Stored) {
 	shaper, start := rebatch.New(rebatch.Config{BootAt: bootAt}), log.StartOffset()
 	s.HasRecords = log.HighWatermark() > start
 	if h, ok := headerAt(log, start, shaper); ok {

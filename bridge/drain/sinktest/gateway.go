@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -89,7 +90,7 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	c := s.Config
 	c.Sink, c.State, c.Quarantine, c.Logger = sink, g.State, g.Quarantine, cmp.Or(c.Logger, Logger())
 	if c.OnUnproven == nil {
-		c.OnUnproven = func(u drain.Unproven) { _ = drain.AddUnproven(g.reports, u) } // this state has no injected faults
+		c.OnUnproven = func(u status.Unproven) { _ = drain.AddUnproven(g.reports, u) } // this state has no injected faults
 	}
 	g.Drainer = drain.New(c)
 	for _, l := range logs {
@@ -125,7 +126,7 @@ func (g *Gateway) Cursor(l *Log) int64 {
 
 // Reported returns the records that the gateway has reported as possible duplicates, unless its Config sets
 // OnUnproven.
-func (g *Gateway) Reported() []drain.Unproven { return drain.LoadUnproven(g.reports).Ranges }
+func (g *Gateway) Reported() []status.Unproven { return drain.LoadUnproven(g.reports).Ranges }
 
 // Until waits for a status for which holds returns true. condition describes that status in the failure
 // message.

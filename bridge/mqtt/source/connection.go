@@ -9,6 +9,7 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/status"
 	"cistern/gossip/base/incident"
 )
 
@@ -155,7 +156,7 @@ func (c *connection) isStopped(err error) bool {
 func (c *connection) setConnected(present bool) {
 	lost := c.hadSession && !present
 	c.hadSession, c.isResumed = !c.config.CleanSession, present
-	c.state.set(func(s *Status) {
+	c.state.set(func(s *status.SourceStatus) {
 		s.ConnectedSince, s.SessionPresent = time.Now(), present
 		s.Protocol, c.state.isFromCentre = string(c.protocol), c.isFromCentre
 		if lost {

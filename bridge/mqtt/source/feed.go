@@ -10,6 +10,7 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/pahoconn"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -186,6 +187,6 @@ func (c *connection) acknowledge(ctx context.Context) {
 func (c *connection) reject(m *inbound, err error) {
 	c.state.rejected.Add(1)
 	text := fmt.Sprintf("message on topic %.100q: %v", m.Topic, err) // the size is omitted, since a large payload has been truncated
-	c.state.set(func(s *Status) { s.LastRejected = text })
+	c.state.set(func(s *status.SourceStatus) { s.LastRejected = text })
 	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "reason", err, "message", text)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
+	"cistern/bridge/status"
 	"cistern/segstore/ingest"
 )
 
@@ -84,7 +85,7 @@ func TestRefusedSubscriptions(t *testing.T) {
 		p.suback(subscribe.MessageID, codes...)
 		synctest.Wait()
 		st := s.Status()
-		want := []Subscription{{Filter: "a/#", Granted: true, QoS: 1}, {Filter: "b/#"}, {Filter: "c/#", Granted: true}}
+		want := []status.Subscription{{Filter: "a/#", Granted: true, QoS: 1}, {Filter: "b/#"}, {Filter: "c/#", Granted: true}}
 		for i, sub := range st.Subscriptions {
 			if (sub.Error != "") != (i > 0) {
 				t.Errorf("%s: got error %q, want one = %t", sub.Filter, sub.Error, i > 0)
@@ -105,7 +106,7 @@ func TestRefusedSubscriptions(t *testing.T) {
 		}
 		p.suback(subscribe.MessageID, 1)
 		synctest.Wait()
-		if got := s.Status().Subscriptions[1]; got != (Subscription{Filter: "b/#", Granted: true, QoS: 1}) {
+		if got := s.Status().Subscriptions[1]; got != (status.Subscription{Filter: "b/#", Granted: true, QoS: 1}) {
 			t.Errorf("subscription: got %+v, want it granted", got)
 		}
 	})

@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -120,7 +121,7 @@ func newSource(config Config, router Router, appender Appender, log *slog.Logger
 		toLocal:  config.Topics.ToLocal(), toRemote: config.Topics.ToRemote(), subscriptions: subscriptionsOf(config.Topics),
 	}
 	s.rejected = retry.NewLogLimiter(s.log)
-	s.state.status = Status{URL: config.URL}
+	s.state.status = status.SourceStatus{URL: config.URL}
 	return s
 }
 

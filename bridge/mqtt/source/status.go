@@ -16,17 +16,17 @@ type state struct {
 	received, committed, skipped, returned, rejected, dropped atomic.Int64
 
 	mu           sync.Mutex
-	status       Status  // without the counters
-	isFromCentre bool    // applies to the last connection
-	window       *window // window of the current connection; nil if disconnected
+	status       status.SourceStatus // without the counters
+	isFromCentre bool                // applies to the last connection
+	window       *window             // window of the current connection; nil if disconnected
 }
 
 // Status returns the current status. It may be called at any time.
-func (s *Source) Status() Status {
+func (s *Source) Status() status.SourceStatus {
 	s.state.mu.Lock()
 	defer s.state.mu.Unlock()
 	st := s.state.status
-	st.Subscriptions = append([]Subscription{}, st.Subscriptions...) // non-nil, so that it is not encoded as null in JSON
+	st.Subscriptions = append([]status.Subscription{}, st.Subscriptions...) // non-nil, so that it is not encoded as null in JSON
 	st.Connected, st.Error = !st.ConnectedSince.IsZero(), st.Waiting
 	if !st.Connected {
 		st.Error = human.OneLine(st.LastError)
@@ -43,7 +43,7 @@ func (s *Source) Status() Status {
 	return st
 }
 
-func (s *state) set(change func(*Status)) {
+func (s *state) set(change func(*status.SourceStatus)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change(&s.status)
@@ -56,11 +56,13 @@ func (s *state) setWindow(w *window) {
 }
 
 func (s *state) setError(err error) {
-	s.set(func(status *Status) { status.LastError = err.Error() })
+	s.set(func(status *status.SourceStatus) { status.LastError = err.Error() })
 }
 
 // setWaiting records why the gateway cannot store messages at the moment, or "" if it can.
-func (s *state) setWaiting(reason string) { s.set(func(status *Status) { status.Waiting = reason }) }
+func (s *state) setWaiting(reason string) {
+	s.set(func(status *status.SourceStatus) { status.Waiting = reason })
+}
 
 func (s *state) isWaiting() bool {
 	s.mu.Lock()
@@ -69,14 +71,8 @@ func (s *state) isWaiting() bool {
 }
 
 func (s *state) setDisconnected() {
-	s.set(func(status *Status) {
+	s.set(func(status *status.SourceStatus) {
 		status.ConnectedSince, status.SessionPresent, status.Subscriptions, status.Waiting = time.Time{}, false, nil, ""
 	})
 	s.setWindow(nil)
 }
-
-// These types are declared in package status, which clients of the admin API import.
-type (
-	Status       = status.SourceStatus
-	Subscription = status.Subscription
-)

@@ -21,6 +21,7 @@ import (
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/sinktest"
 	bridge "cistern/bridge/kafka"
+	"cistern/bridge/status"
 	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/fakekafka"
 	"cistern/gossip/base/await"
@@ -143,7 +144,7 @@ func drainTo(t *testing.T, b *apachekafka.Broker, log *backlog, st *state, chang
 	must(t, err)
 	batchBytes := 300 + 170*int(startedDrainers.Add(1)%5)
 	d := drain.New(drain.Config{Sink: sinktest.Preferring(sink, batchBytes), State: st, Quarantine: quarantine{t}, Logger: logger, Now: c.Now,
-		OnUnproven: func(u drain.Unproven) { logger.Warn(reportLine, "range", u) }})
+		OnUnproven: func(u status.Unproven) { logger.Warn(reportLine, "range", u) }})
 	must(t, d.Add(log, drain.Tenure{Epoch: log.epoch}))
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})

@@ -12,6 +12,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/downlink"
+	"cistern/bridge/status"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
 )
@@ -21,7 +22,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	b := startBroker(t, nil)
 	g := startGateway(t, b, rigtest.DownlinkTOML)
 	desk, press := rigtest.NewDesk(t, b.Addr()), rigtest.ConnectPress(t, g.Address, nil)
-	awaitStatus := func(wanted func(*downlink.Status) bool) {
+	awaitStatus := func(wanted func(*status.Downlink) bool) {
 		t.Helper()
 		must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return wanted(d.Downlink) }))
 	}
@@ -35,7 +36,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 		press = rigtest.ConnectPress(t, g.Address, nil)
 		press.Expect(ids...)
 		desk.Expect(ids[len(ids)-1], downlink.Delivered)
-		awaitStatus(func(s *downlink.Status) bool {
+		awaitStatus(func(s *status.Downlink) bool {
 			return s.LastGap == nil && gap == "" || s.LastGap != nil && strings.Contains(s.LastGap.Text, gap) && gap != ""
 		})
 	}
@@ -44,7 +45,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 			desk.Send(rigtest.Order(id, "mqtt.expiry=3600"))
 		}
 	}
-	awaitStatus(func(s *downlink.Status) bool { return s.IsReading }) // it has created the topic
+	awaitStatus(func(s *status.Downlink) bool { return s.IsReading }) // it has created the topic
 
 	for _, codec := range []kgo.CompressionCodec{kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
 		client, err := kgo.NewClient(kgo.SeedBrokers(b.Addr()), kgo.TransactionalID("desk"), kgo.ProducerBatchCompression(codec))
@@ -99,7 +100,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	send("8")
 	press.Expect("8")
 	desk.Expect("unproven", downlink.Unknown)
-	awaitStatus(func(s *downlink.Status) bool {
+	awaitStatus(func(s *status.Downlink) bool {
 		return s.HeldBack == 1 && strings.Contains(s.LastGap.Text, "goes on at offset 0")
 	})
 }

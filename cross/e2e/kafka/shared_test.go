@@ -14,7 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
@@ -111,7 +111,7 @@ func TestLeaderDiesWithUnreplicatedBatch(t *testing.T) {
 	}, "the leader to list the producer")
 	first.stop()
 	next := drainTo(t, leader, log, first.state, nil)
-	var p drain.PartitionStatus
+	var p status.PartitionStatus
 	await.True(t, func() bool {
 		p = next.d.Status().Partitions[0]
 		return p.Cursor > 0 || strings.Contains(p.Reason, "lag behind their leader")

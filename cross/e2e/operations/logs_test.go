@@ -7,6 +7,7 @@ import (
 	"regexp"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -68,7 +69,7 @@ func (v inventory) readLogs(disk string, store *segstore.Store) error {
 
 // takeInventory notes the records on a stopped gateway's disk, before the disk is erased or at the end. It returns the possible
 // duplicates that are stored there.
-func (g *gateway) takeInventory() ([]drain.Unproven, error) {
+func (g *gateway) takeInventory() ([]status.Unproven, error) {
 	if files, err := os.ReadDir(g.data()); err != nil || len(files) == 0 {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/downlink"
+	"cistern/bridge/status"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
 )
@@ -99,6 +100,6 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	s.Uplink.Restore(s.Centre.Address())
 	take(connect(s.Gateways[2]), ids)
 	must(t, s.Gateways[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
-		return d.Downlink.Counts == downlink.Counts{Stored: int64(sent), Delivered: int64(sent), Expired: 1} && d.Downlink.LastGap != nil
+		return d.Downlink.Counts == status.Counts{Stored: int64(sent), Delivered: int64(sent), Expired: 1} && d.Downlink.LastGap != nil
 	}))
 }

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/agent/config/siteconfig"
+	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/await"
 )
@@ -29,10 +29,10 @@ func (s *settingsSite) client(g *Gateway) *api.Client {
 }
 
 // settings returns the site's settings, as a gateway sees them.
-func (s *settingsSite) settings(g *Gateway) *siteconfig.Site {
+func (s *settingsSite) settings(g *Gateway) *configdata.Site {
 	site, err := api.GetSettings.Send(s.Context(), s.client(g))
 	if err != nil {
-		return &siteconfig.Site{}
+		return &configdata.Site{}
 	}
 	return site
 }
@@ -49,7 +49,7 @@ func (s *settingsSite) awaitRevision(revision int64, gateways ...*Gateway) {
 }
 
 // awaitReport waits until a gateway has reported a phase of a revision.
-func (s *settingsSite) awaitReport(g *Gateway, revision int64, phase siteconfig.Phase) {
+func (s *settingsSite) awaitReport(g *Gateway, revision int64, phase configdata.Phase) {
 	s.Helper()
 	await.True(s, func() bool {
 		r := s.settings(s.Gateways[0]).Reports[g.Gateway.Name]
@@ -93,7 +93,7 @@ func TestSettings(t *testing.T) {
 		t.Errorf("all devices are locked out, and the settings were confirmed:\n%s", out)
 	}
 	s.awaitRevision(1, a, b, c)
-	s.awaitReport(a, 3, siteconfig.Refused)
+	s.awaitReport(a, 3, configdata.Refused)
 	if reason := s.settings(a).Reports[a.Gateway.Name].Reason; !strings.Contains(reason, "no device has connected to port") {
 		t.Errorf("the settings were taken back, and the reason is %q", reason)
 	}
@@ -101,15 +101,15 @@ func TestSettings(t *testing.T) {
 
 	// The operator is gone, and the power of a gateway is cut during its trial.
 	now := s.settings(a)
-	proposed := siteconfig.Document{Site: now.ID, Revision: now.NextRevision(), Trial: 40 * time.Second, Text: "log.format = 'json'"}
+	proposed := configdata.Document{Site: now.ID, Revision: now.NextRevision(), Trial: 40 * time.Second, Text: "log.format = 'json'"}
 	must(t, api.ProposeSettings.Send(t.Context(), s.client(a), api.Proposal{Document: proposed}))
-	s.awaitReport(a, 4, siteconfig.Running)
-	s.awaitReport(b, 4, siteconfig.Running)
+	s.awaitReport(a, 4, configdata.Running)
+	s.awaitReport(b, 4, configdata.Running)
 	b.Kill()
 	must(t, b.Start(await.Context(t)))
 	s.awaitRevision(1, b)
-	s.awaitReport(b, 4, siteconfig.Refused)
-	s.awaitReport(a, 4, siteconfig.Refused)
+	s.awaitReport(b, 4, configdata.Refused)
+	s.awaitReport(a, 4, configdata.Refused)
 	s.awaitRevision(1, a, b, c)
 
 	// A gateway that is off gets the settings when it returns.
@@ -155,11 +155,11 @@ func TestSettingsThroughCentre(t *testing.T) {
 		}
 		return revision
 	}
-	awaitOutcome := func(revision int64, state string) (o *siteconfig.Outcome) {
+	awaitOutcome := func(revision int64, state string) (o *configdata.Outcome) {
 		t.Helper()
 		await.True(t, func() bool {
 			o = s.settings(a).Outcome()
-			return o != nil && o.Revision == revision && o.State != siteconfig.OnTrial
+			return o != nil && o.Revision == revision && o.State != configdata.OnTrial
 		}, "the end of the trial")
 		if o.State != state {
 			t.Fatalf("got %+v, want %s", o, state)
@@ -167,10 +167,10 @@ func TestSettingsThroughCentre(t *testing.T) {
 		return o
 	}
 	first := set("uplink.bytes_per_second=1MiB")
-	awaitOutcome(first, siteconfig.Kept)
+	awaitOutcome(first, configdata.Kept)
 	s.awaitRevision(first, s.Gateways...)
 
-	o := awaitOutcome(set("uplink.kafka.brokers=[127.0.0.1:1]", "--within", "30s"), siteconfig.TakenBack)
+	o := awaitOutcome(set("uplink.kafka.brokers=[127.0.0.1:1]", "--within", "30s"), configdata.TakenBack)
 	if !strings.Contains(o.Reason, "the upstream is reached by 0 gateways") {
 		t.Errorf("the reason is %q", o.Reason)
 	}
@@ -178,7 +178,7 @@ func TestSettingsThroughCentre(t *testing.T) {
 
 	set("uplink.bytes_per_second=2MiB")
 	last := set("stream.mqtt.min_insync=2") // it joins the trial
-	awaitOutcome(last, siteconfig.Kept)
+	awaitOutcome(last, configdata.Kept)
 	s.awaitRevision(last, s.Gateways...)
 	if text := s.settings(a).Confirmed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {
 		t.Errorf("the site has the settings\n%s", text)

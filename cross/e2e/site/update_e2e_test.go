@@ -92,7 +92,7 @@ func (ps *packageSite) checkRestart(ctx context.Context, i int) (problems []stri
 		if k == i {
 			continue
 		}
-		if ps.systems[k].Last().Result == upgrade.Trying {
+		if ps.systems[k].Last().Result == api.UpgradeTrying {
 			problems = append(problems, other.Gateway.Name+" is on trial")
 		}
 		d, err := other.quickStatus(ctx)
@@ -191,7 +191,7 @@ func TestRolloutLosesNothing(t *testing.T) {
 	checkRestarts(t, ps, "gateway-3 1.1", "gateway-1 1.1")
 	awaitNoneEvacuated(t, s)
 	for i, system := range ps.systems {
-		if now := system.Last(); now.Version != "1.1" || now.Result != upgrade.Good {
+		if now := system.Last(); now.Version != "1.1" || now.Result != api.UpgradeGood {
 			t.Errorf("gateway-%d: got %+v, want version 1.1 and a good update", i+1, now)
 		}
 	}

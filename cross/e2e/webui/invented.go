@@ -11,9 +11,8 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/fleet"
 	"cistern/agent/health"
-	"cistern/bridge/drain"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/problem"
+	"cistern/bridge/status"
 )
 
 // plant invents the state of one site with three gateways, or of many sites at the centre.
@@ -71,7 +70,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		Version: api.ReportVersion, Site: site, Gateway: fmt.Sprintf("gateway-%d", n%perSite+1), Software: "1.4.2",
 		Time: now, Clock: "synced", NextSeconds: 60, Started: p.started.Add(-76 * time.Hour),
 		Backlog: b, Streams: []api.ReportStream{{Name: "mqtt", Backlog: b}, {Name: "alarms", Backlog: alarms}},
-		Rates: api.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: drain.UplinkUp, Centre: "kafka", Devices: int64(37 + n%7),
+		Rates: api.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: status.UplinkUp, Centre: "kafka", Devices: int64(37 + n%7),
 		Leads: 4, FreeBytes: 21 << 30, CardLifeUsed: &life, Celsius: &celsius, Warnings: []api.ActiveWarning{},
 		Forecast: api.Forecast{State: api.ForecastSteady, Seconds: int64(425+n%90) * 24 * 3600},
 	}
@@ -94,7 +93,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		g.State, g.SeenSeconds = fleet.Silent, 5200
 	case n%53 == 20:
 		warn(api.UplinkDown, "uplink.kafka: dial tcp 203.0.113.9:9093: i/o timeout")
-		r.Uplink, r.Rates.Drained, r.Forecast.State = drain.UplinkDown, 0, api.ForecastFilling
+		r.Uplink, r.Rates.Drained, r.Forecast.State = status.UplinkDown, 0, api.ForecastFilling
 	}
 	return g
 }
@@ -122,7 +121,7 @@ func (p *plant) Status() *api.Document {
 	d := &api.Document{
 		Gateway: api.Gateway{Name: r.Gateway, Site: r.Site, Version: r.Software, Started: r.Started, UptimeSeconds: now.Sub(r.Started).Seconds(), Clock: r.Clock},
 		Health:  r.Warnings, Site: &api.Site{Name: r.Site, Formed: true},
-		Uplink:  drain.Uplink{Kind: "kafka", State: r.Uplink, Since: now.Add(-9 * time.Hour), Brokers: []string{"kafka.example.com:9093"}},
+		Uplink:  status.Uplink{Kind: "kafka", State: r.Uplink, Since: now.Add(-9 * time.Hour), Brokers: []string{"kafka.example.com:9093"}},
 		Process: api.Process{PID: 612, RSSBytes: 58 << 20, AnonymousBytes: 37 << 20},
 	}
 	d.Storage.UsedBytes, d.Storage.MaxBytes, d.Storage.FreeBytes = 1340<<20, 8<<30, r.FreeBytes
@@ -135,11 +134,11 @@ func (p *plant) Status() *api.Document {
 			part.Leader, part.Drainer, part.Replicas, part.ISR, part.Role = leader, leader, names, names, api.RoleFollower
 			part.Cursor = -1
 			if n == 0 {
-				part.Role, part.Cursor, part.State = api.RoleLeader, 7, drain.StateDraining
+				part.Role, part.Cursor, part.State = api.RoleLeader, 7, status.StateDraining
 				part.Backlog, part.RecordsPerSecond = s.Backlog, r.Rates.Drained
 				part.Followers = []api.Follower{{Name: names[1]}, {Name: names[2], Lag: 3}}
 				if part.Paused = p.paused.Load(); part.Paused {
-					part.State = drain.StatePaused
+					part.State = status.StatePaused
 				}
 			}
 			stream.Partitions = append(stream.Partitions, part)
@@ -153,10 +152,10 @@ func (p *plant) Status() *api.Document {
 // Devices implements admin.Gatherer.
 func (p *plant) Devices(filter string) *api.DeviceList {
 	now := time.Now()
-	return health.ListDevices(func(yield func(mqtt.Device) bool) {
+	return health.ListDevices(func(yield func(status.Device) bool) {
 		for n := range 121 {
 			name := fmt.Sprintf("press-%d", n+1)
-			d := mqtt.Device{Client: name, User: "press", Address: fmt.Sprintf("10.0.0.%d", n+11), Connected: n%17 != 3, Seen: now.Add(-time.Duration(n%9) * time.Second), Rate: float64(n%5) / 3}
+			d := status.Device{Client: name, User: "press", Address: fmt.Sprintf("10.0.0.%d", n+11), Connected: n%17 != 3, Seen: now.Add(-time.Duration(n%9) * time.Second), Rate: float64(n%5) / 3}
 			if !d.Connected {
 				d.Address, d.Seen = "", now.Add(-3*time.Hour)
 			}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/cross/internal/guarantees"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -73,7 +73,7 @@ func (s *site) whyBusy() error {
 			}
 		}
 		for _, d := range p.drain.Status().Partitions {
-			if d.Lag > 0 || d.State != drain.StateIdle {
+			if d.Lag > 0 || d.State != status.StateIdle {
 				errs = append(errs, fmt.Errorf("gateway %s drains %s: %s, lag %d: %s", g.name, d.Partition, d.State, d.Lag, d.Reason))
 			}
 		}

@@ -17,12 +17,12 @@ import (
 
 	"cistern/bridge/downlink"
 	"cistern/bridge/downlink/kafkasource"
-	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/cross/internal/guarantees"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -123,7 +123,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 			Wait: 5 * time.Second, Answered: sink.NoteAnswer, Logger: p.log},
 		MayRead: func() bool {
 			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
-			return drains && sink.Uplink().State != drain.UplinkDown // unlike an agent, also without a quorum: then two gateways read
+			return drains && sink.Uplink().State != status.UplinkDown // unlike an agent, also without a quorum: then two gateways read
 		},
 		Store: p.store, Logs: logs, Partitions: router.Partitions, Leader: p.replicas, Records: p.ingest, Table: ledger, PinBytes: 1 << 20,
 		Now: p.newClock(sink), ClockMark: func(dst []byte, _ time.Time) []byte { return dst }, Logger: p.log,
@@ -149,7 +149,7 @@ func (p *process) newClock(sink *kafkasink.Sink) func() (time.Time, downlink.Tim
 	wrong, learns := s.upTo(96*time.Hour)-48*time.Hour, p.g == s.gateways[0] || s.pick(2) == 0
 	var hasLearned atomic.Bool
 	return func() (time.Time, downlink.TimeSource) {
-		if hasLearned.Load() || learns && sink.Uplink().State == drain.UplinkUp {
+		if hasLearned.Load() || learns && sink.Uplink().State == status.UplinkUp {
 			hasLearned.Store(true)
 			return time.Now(), downlink.UpstreamTime
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/cross/internal/guarantees"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -155,7 +156,7 @@ func (l *lie) mayHaveLost(during span) bool {
 }
 
 // noteUnproven implements drain.Config.OnUnproven. It marks the records that the gateway reports.
-func (p *process) noteUnproven(u drain.Unproven) {
+func (p *process) noteUnproven(u status.Unproven) {
 	p.log.Info("drain: unproven", "range", u)
 	p.s.running.Go(func() {
 		mark := func(r *published) { r.doubts = append(r.doubts, u.Doubt) }

@@ -19,6 +19,7 @@ import (
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt"
+	"cistern/bridge/status"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -219,15 +220,15 @@ func (p *process) openDrain() *kafkasink.Sink {
 func (p *process) drainOf(n metadata.NodeID) (uplink string, isStopped bool) {
 	m, isMember := p.Image().Members[n]
 	if !isMember {
-		return drain.UplinkDown, false
+		return status.UplinkDown, false
 	}
 	g := p.s.gatewayOf(m)
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	if g.process == nil || g.outages > 0 {
-		return drain.UplinkDown, false
+		return status.UplinkDown, false
 	}
-	return drain.UplinkUp, false
+	return status.UplinkUp, false
 }
 
 // run runs all parts until the process ends.

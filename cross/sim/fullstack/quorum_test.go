@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -86,7 +87,7 @@ func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	case now.Alive && p.replicas.IsUnfitToLead(stallsFor):
 		now.Disk = controller.DiskStalls
 	}
-	if now.Alive && p.drain.Status().Uplink.State == drain.UplinkUp {
+	if now.Alive && p.drain.Status().Uplink.State == status.UplinkUp {
 		now.Uplink = controller.UplinkUp
 	}
 	if now.Alive == before.Alive && (p == nil || time.Since(p.booted) > controlEvery) {

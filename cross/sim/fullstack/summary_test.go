@@ -14,7 +14,7 @@ import (
 	"cistern/agent/health/warn"
 	agentsite "cistern/agent/site"
 	"cistern/agent/uplink"
-	"cistern/bridge/drain"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -155,7 +155,7 @@ func (p *process) document() *api.Document {
 	parked := p.forward.Status().Partitions
 	outbox := uplink.New(uplink.Config{File: &config.Config{}, Store: p.store, Site: describedSite{image: image}, Replicas: p.replicas, Logger: p.log})
 	outbox.Describe(d)
-	d.Uplink.State = drain.UplinkUp
+	d.Uplink.State = status.UplinkUp
 	d.Site = &api.Site{Formed: true}
 	d.Site.Quorum.HasQuorum = p.hasQuorum()
 	for _, g := range p.s.gateways {

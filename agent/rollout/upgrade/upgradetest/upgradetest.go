@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/await"
@@ -79,14 +80,14 @@ func (s *system) try(former string, trial func(string) string) string {
 	record := func(result, why string) {
 		s.write("var/lib/cistern-update/last", fmt.Sprintf("%s\n%s\n%s\n%s\n", id, p.Version, result, why))
 	}
-	record(upgrade.Trying, "")
+	record(api.UpgradeTrying, "")
 	s.install(p.Version)
 	if why := trial(p.Version); why != "" {
 		s.install(former)
-		record(upgrade.RolledBack, why)
+		record(api.UpgradeRolledBack, why)
 		return former
 	}
-	record(upgrade.Good, "")
+	record(api.UpgradeGood, "")
 	return p.Version
 }
 
